@@ -7,12 +7,13 @@ ARG BASE=debian:bookworm-slim
 
 FROM $BASE AS build
 WORKDIR /src
-COPY scripts/install scripts/
+COPY scripts/install scripts/find-compiler scripts/
 RUN scripts/install build man
 COPY . .
 ARG CFLAGS=-O2
 RUN make install DESTDIR=/staged CFLAGS="$CFLAGS"
-# The names of library packages differ between releases, so look up those that the programs load.
+# The names of library packages differ between releases, so look up those that the programs load. For S3, kvcored
+# needs libcurl too, which kvsentinel adds to that list.
 RUN objdump -p /staged/usr/local/bin/* /staged/usr/local/libexec/kvfs/kv-* | awk '$1 == "NEEDED" { print "*/" $2 }' | \
         xargs dpkg-query --search >/libraries
 

@@ -94,6 +94,10 @@ static int reject_unknown(struct parse *parse, const struct mount_option *rows, 
     if (strncmp(option, "password=", 9) == 0)
         return errmsg_set(parse->errmsg, -EINVAL,
                           "unknown option: password=; other users could see the password, so use password-file=FILE");
+    if (strncmp(option, "bucket=", 7) == 0 || strncmp(option, "max-size=", 9) == 0)
+        return errmsg_set(parse->errmsg, -EINVAL,
+                          "unknown option: %s; only kvcored can have a bucket, so set it there and mount that server",
+                          option);
     if (parse->options->selinux_options.len && fnmatch("c[0-9]*", option, 0) == 0)
         return errmsg_set(parse->errmsg, -EINVAL,
                           "unknown option: %s; an SELinux context that contains a comma needs double quotes", option);

@@ -10,6 +10,7 @@
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/mount.h>
 #include <sys/stat.h>
 
 /* Returns whether the mount point is the embedded store's own data directory. A passed device is already mounted, and
@@ -38,8 +39,8 @@ static void warn_of_another_mount(const struct options *options)
                     store, path);
     else if (mountinfo_search(mountinfo_find_root, store, path, sizeof path))
         log_warning("%s is already mounted at %s: cp and mv between the two can lose files; unmount this one and run "
-                    "instead: mount --bind %s %s",
-                    store, path, path, options->mountpoint);
+                    "instead: mount --bind %s%s %s",
+                    store, path, options->mount_flags & MS_RDONLY ? "-o ro " : "", path, options->mountpoint);
     else
         log_warning(
             "a directory of %s is already mounted at %s: cp and mv between the two can lose files; use only one mount",

@@ -238,6 +238,7 @@ int monitor_io_add(struct sentinel *sentinel, const struct monitor_settings *set
     io->is_retired = true;
     uv_timer_init(sentinel->loop, &io->timer);
     io->timer.data = io;
+    monitor_init(&io->monitor, &io->settings, on_event, io, clock_now_ms());
     monitor_io_reconfigure(io, settings);
     return 0;
 }
@@ -252,7 +253,7 @@ void monitor_io_reconfigure(struct monitor_io *io, const struct monitor_settings
         monitor_restart_timeout(&io->monitor, clock_now_ms());
     io->settings = *settings;
     if (io->is_retired)
-        monitor_init(&io->monitor, &io->settings, on_event, io, clock_now_ms());
+        monitor_reset(&io->monitor, clock_now_ms());
     else if (!io->monitor.membership.config.version)
         monitor_list_nodes(&io->monitor);
     io->monitor.sentinel = io->sentinel->id;

@@ -13,6 +13,7 @@ TREE_CFLAGS :=
 UNIT_LDFLAGS := $(if $(SAN)$(CROSS),,-Wl,-S $(if $(shell command -v ld.gold),-fuse-ld=gold))
 # cmocka 2 deprecates assert_in_range, and cmocka 1 lacks its replacements.
 TEST_DEFINES := -DCMOCKA_DISABLE_DEPRECATION_WARNINGS
+CLANG := clang-22
 FUZZ_SECONDS ?= 20
 FUZZ_DEFINES := -DSLOTS=16
 # The Makefile rebuilds when these change. A new variable with compiler or linker flags must be added here.
@@ -68,6 +69,8 @@ help::
 	@echo '                     then run package managers on a full cache (RUNS=200, CASES=); ON=packages or ON="go cargo": only that'
 	@echo '                     then run databases on three mounts (SECONDS=600, FAULTS=, OPTIONS=); ON=databases: only that'
 	@echo '                     ON=large-fleet: instead start 1,000 simulated mounts and fail over; needs root (MOUNTS=)'
+	@echo '                     ON=bucket: instead serve a cache of 2.5 GB from 256 MiB, with kills and outages; needs root'
+	@echo '                     ON=s3: the same with three members and an S3 server, and with failovers'
 	@echo 'make crash           kill stores under load (ROUNDS=100, SEED=)'
 	@echo 'make failover        inject faults into a shard on three hosts; needs root (ROUNDS=100, SEED=)'
 	@echo 'make cluster-faults  the same for a cluster on six hosts, with slot migrations'
@@ -111,20 +114,23 @@ check:
 TREE_SOURCES := $(addprefix kvcore/,base/% containers/% tree/% persist/snapshot/% store/exec/%)
 CLANG_TESTS := $(filter $(foreach part,tree store server fsd,$(BUILD)/tests/unit/$(part)/%),$(UNIT_TESTS)) $(FUZZERS)
 check-clang: | packages
-	@clang -fsyntax-only -std=c11 -D_GNU_SOURCE -I. $(FUZZ_DEFINES) $(CORE_CFLAGS) $(FUSE_CFLAGS) \
+	@$(CLANG) -fsyntax-only -std=c23 -D_GNU_SOURCE -I. $(FUZZ_DEFINES) $(CORE_CFLAGS) $(FUSE_CFLAGS) \
 		$$(grep -rlw --include='*.c' SLOTS kvcore replica sentinel fsd tests/fuzz tests/support tests/sim)
-	@$(MAKE) --no-print-directory BUILD=build/clang CC=clang CFLAGS='-O0 -g1' TREE_CFLAGS=-O1 SAN=address,undefined \
+	@$(MAKE) --no-print-directory BUILD=build/clang CC=$(CLANG) CFLAGS='-O0 -g1' TREE_CFLAGS=-O1 SAN=address,undefined \
 		TESTS='$(call tests_in,build/clang,$(or $(TESTS),$(CLANG_TESTS)))' check
 
 coverage:
 	@$(MAKE) --no-print-directory BUILD=build/coverage CFLAGS='-O0 --coverage' \
 		TESTS='$(call tests_in,build/coverage,$(TESTS))' coverage-run
 
+# Each compiler has its own gcov, in the same directory and with the same suffix.
+GCOV ?= $(shell echo '$(lastword $(CC))' | sed -E 's,clang([^/]*)$$,llvm-cov\1 gcov,; s,g?cc(-[0-9]+)?$$,gcov\1,')
+
 # The report is written even if a test fails. gcov prints a negative count for a few branches, which gcovr cannot parse.
 coverage-run:
 	@rm -rf $(BUILD)/report && mkdir $(BUILD)/report && find $(BUILD) -name '*.gcda' -delete
 	@$(RUN_TESTS); status=$$?; \
-		gcovr --gcov-ignore-parse-errors --exclude tests/ --exclude build/ --print-summary \
+		gcovr --gcov-executable '$(GCOV)' --gcov-ignore-parse-errors --exclude tests/ --exclude build/ --print-summary \
 			--txt $(BUILD)/report/lines.txt --html-details $(BUILD)/report/index.html $(BUILD)/obj && \
 		echo 'The report is $(BUILD)/report/index.html.' && exit $$status
 
@@ -146,12 +152,13 @@ differ: all
 # SENTINELS=yes adds sentinels, PROXY=yes kvproxy, and USERS=yes users with different permissions. LEASE is in seconds.
 # OPTIONS are mount options.
 # EMBEDDED=yes checks one mount with an embedded store, by default with OPTIONS=direct_io.
+# BUCKET=yes gives one server a bucket that is slow and fails.
 coherence: SECONDS ?= 60
 coherence: all
 	@KV_BIN='$(CURDIR)/$(BIN)' PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 tests/coherence/run.py --seconds '$(SECONDS)' \
 		--seed '$(RUN_SEED)' $(if $(REPLICAS),--replicas $(REPLICAS)) $(if $(SENTINELS),--sentinels) \
 		$(if $(LEASE),--lease $(LEASE)) $(if $(SHARDS),--shards $(SHARDS)) $(if $(PROXY),--proxy) \
-		$(if $(EMBEDDED),--embedded) $(if $(SUBDIR),--subdir) \
+		$(if $(EMBEDDED),--embedded) $(if $(SUBDIR),--subdir) $(if $(BUCKET),--bucket) \
 		$(if $(USERS),--users) $(if $(OPTIONS),--mount-options '$(OPTIONS)') $(if $(FAULTS),--faults $(FAULTS))
 
 # ON="embedded fio" selects mounts and tools.
@@ -160,16 +167,22 @@ stress: all
 
 # ON="joblib keys" runs some programs of the first part, ON=fleet the second part, ON=packages or ON="go cargo" the
 # third, and ON=databases or ON="sqlite lmdb" the fourth. RUNS applies to the third part, and SECONDS to each of the
-# others. ON=lock-timeout waits out the minute for which a host may wait for shared memory. ON=large-fleet needs root,
-# so it runs only if it is named. DISK_MB_PER_S puts the nodes of the first part on slow disks.
+# others. ON=lock-timeout waits out the minute for which a host may wait for shared memory. ON=large-fleet, ON=bucket
+# and ON=s3 need root, so they run only if named. DISK_MB_PER_S puts the nodes of the first part on slow disks.
 SOAK_TOOLS = $(filter uv go go-modcacherw cargo yarn venv conda bazel,$(ON))
 SOAK_DATABASES = $(filter sqlite wal lmdb diskcache pnpm,$(ON))
-SOAK_PROGRAMS = $(filter-out fleet large-fleet packages databases lock-timeout $(SOAK_TOOLS) $(SOAK_DATABASES),$(ON))
+SOAK_PROGRAMS = $(filter-out bucket s3 fleet large-fleet packages databases lock-timeout $(SOAK_TOOLS) $(SOAK_DATABASES),$(ON))
 SOAK_SECONDS = $(if $(SECONDS),--seconds '$(SECONDS)')
 run_soak = KV_BIN='$(CURDIR)/$(BIN)' SAN='$(SAN)' /usr/bin/python3 -B tests/soak/$1.py --seed '$(RUN_SEED)'
 soak: all $(if $(filter large-fleet,$(ON)),$(SOAK_SIMULATOR)) $(if $(DISK_MB_PER_S),$(BUILD)/tests/bench/slowdisk)
 ifneq ($(filter large-fleet,$(ON)),)
 	@$(call run_soak,large_fleet) $(SOAK_SECONDS) $(if $(MOUNTS),--mounts '$(MOUNTS)') --logs '$(BUILD)/soak/large-fleet'
+endif
+ifneq ($(filter bucket,$(ON)),)
+	@$(call run_soak,bucket) $(SOAK_SECONDS) --logs '$(BUILD)/soak/bucket'
+endif
+ifneq ($(filter s3,$(ON)),)
+	@$(call run_soak,bucket_s3) $(SOAK_SECONDS) --logs '$(BUILD)/soak/s3'
 endif
 ifneq ($(if $(ON),$(SOAK_PROGRAMS),all),)
 	@$(call run_soak,run) $(SOAK_SECONDS) --logs '$(BUILD)/soak' $(if $(SOAK_PROGRAMS),--programs $(SOAK_PROGRAMS)) \
@@ -199,7 +212,7 @@ endif
 ROUNDS ?= 100
 crash: all
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' ROUNDS='$(ROUNDS)' KV_TEST_SEED='$(RUN_SEED)' KV_TEST_TIMEOUT_S=86400 \
-		tests/run tests/crash/crash.bats tests/crash/crash_mounted.bats
+		tests/run tests/crash/crash.bats tests/crash/crash_mounted.bats tests/crash/crash_bucket.bats
 
 # FAULTS="kill pause" selects faults from tests/failover/injection.py. rounds.log shows the progress.
 failover: all
@@ -249,7 +262,7 @@ bench: all $(BENCH_TOOLS)
 	@KV_BIN='$(abspath $(or $(KV_BIN),$(BIN)))' KV_BUILD='$(BUILD)' scripts/bench $(ON)
 
 fuzz:
-	@$(MAKE) --no-print-directory CC=clang SAN=fuzzer-no-link,address,undefined CFLAGS='-O2 -g $(FUZZ_DEFINES)' fuzz-run
+	@$(MAKE) --no-print-directory CC=$(CLANG) SAN=fuzzer-no-link,address,undefined CFLAGS='-O2 -g $(FUZZ_DEFINES)' fuzz-run
 
 # The seed corpus is in tests/fuzz/corpus/NAME/. New inputs that a run finds stay below build/.
 # For another goal, ON may have a colon, which would make this rule invalid.
@@ -268,7 +281,7 @@ fuzz-run: $(if $(FUZZ_NAMES),$(addprefix $(BUILD)/tests/fuzz/fuzz_,$(FUZZ_NAMES)
 # The groups of scripts/install that the goals need.
 TEST_PACKAGE_GROUPS := $(call for_goals,check coverage-run,$(if $(LONG)$(TESTS),test,short)) \
 	$(call for_goals,check-kernel coherence crash differ failover cluster-faults stress soak,test) \
-	$(filter bench stress soak,$(MAKECMDGOALS)) $(call for_goals,fuzz% check-clang,fuzz) \
+	$(filter bench stress soak,$(MAKECMDGOALS)) $(call for_goals,fuzz% check-clang,fuzz) $(if $(SAN),san) \
 	$(call for_goals,check coverage-run,$(if $(LONG),long)) $(call for_goals,coverage-run,coverage) \
 	$(call for_goals,check-kernel,kernel) $(call for_goals,check-packages check-containers,packages)
 UNIT_GROUP := $(call for_goals,check check-kernel coverage-run %-programs simulate bench fuzz% compile_commands.json \
@@ -297,11 +310,19 @@ $(call test_programs,test_server): EXTRA_LIBS += -Wl,--wrap=calloc
 $(call test_programs,test_fsd_sent_replies): EXTRA_LIBS += \
 	-Wl,--wrap=inode_probe_thread_state,--wrap=proc_stat_read,--wrap=proc_read_run_time,--wrap=proc_syscall_classify
 $(call test_programs,test_fsd_inherited_names): EXTRA_LIBS += -Wl,--wrap=proc_syscall_classify
+# tests/unit/fsd/server_mount_fixture.h replaces the log and the processes in /proc.
+$(call test_programs,test_fsd_writeback test_fsd_fencing test_fsd_stalls): EXTRA_LIBS += \
+	-Wl,--wrap=log_line,--wrap=proc_status_read
+# Replaces the workers, and what /proc shows of threads and mounts.
+$(call test_programs,test_fsd_stalls): EXTRA_LIBS += -Wl,--wrap=uv_queue_work,--wrap=attr_worker_peek \
+	-Wl,--wrap=inode_probe_thread_state,--wrap=signals_check_fatal,--wrap=mountinfo_visit_process_dirs
 # Replaces the name service.
 $(call test_programs,test_resolver): EXTRA_LIBS += -Wl,--wrap=getaddrinfo
 $(call test_programs,test_etcd): EXTRA_LIBS += $(CURL_LIBS)
-# tests/sim/shard/shard_bugs.c injects bugs into the replication code by wrapping these functions.
-$(call test_programs,test_shard simulate): EXTRA_LIBS += -Wl,--wrap=register_client_swap,--wrap=switchover_to_better_link \
+# tests/sim/shard/shard_bugs.c injects bugs into the replication code by wrapping these functions. Its stores need the
+# programs' allocator, like those of the cluster simulator.
+$(call test_programs,test_shard simulate): EXTRA_LIBS += $(MALLOC_LIBS) \
+	-Wl,--wrap=register_client_swap,--wrap=switchover_to_better_link \
 	-Wl,--wrap=quorum_advance,--wrap=election_promote,--wrap=vote_claim_epoch \
 	-Wl,--wrap=quorum_can_elect,--wrap=vote_grant \
 	$(foreach name,promise handle_ack switch_over tick set_config,-Wl,--wrap=shard_$(name))
@@ -316,6 +337,8 @@ $(call test_programs,test_cluster_sim simulate_cluster): EXTRA_LIBS += $(MALLOC_
 MOUNT_WRAPS = $(shell sed -n 's/^WRAP(\(.*\));$$/\1/p' tests/sim/mount/*.c)
 $(call test_programs,test_mount_sim simulate_mount): EXTRA_LIBS += $(FUSE_LIBS) \
 	$(foreach name,$(MOUNT_WRAPS),-Wl,--wrap=$(name),--undefined=__wrap_$(name))
+# run_exit refers to __gcov_dump weakly, and the linker takes no member from libgcov.a for a weak reference.
+$(call test_programs,test_mount_sim simulate_mount): EXTRA_LIBS += $(if $(filter --coverage,$(CFLAGS)),-u __gcov_dump)
 
 # tests/sim/models/paxos_bugs.c injects bugs into Paxos by wrapping these functions.
 $(call test_programs,test_paxos_search test_paxos_faults): EXTRA_LIBS += \

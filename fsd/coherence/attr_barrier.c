@@ -55,19 +55,41 @@ static void end_read_after_resize(struct attr_wait *read, const struct inode_eve
         read->result = ATTR_WAIT_OUTDATED;
 }
 
+/* Returns whether the unchecked reply of this event gives the kernel another size than the one that the READ awaits. A
+ * setattr replaces the size, but a write can only raise it. */
+static bool changes_awaited_size(const struct attr_wait *read, const struct inode_event *event)
+{
+    if (event->kind == INODE_SET)
+        return event->attr->size != read->attr.size;
+    return event->end > read->attr.size;
+}
+
+/* Applies an event to the replies that wait for the inode. `results` are those of inode_state_step. */
 static void update_waits(struct attr_barrier *barrier, uint64_t id, const struct inode_event *event, unsigned results)
 {
+    bool has_newest_attr = results & INODE_NEW_ATTR;
+    bool has_unchecked_reply = results & INODE_REPLY;
+
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
         if (wait->attr.id != id)
             continue;
-        if (wait->kind == ATTR_WAIT_INODE && results & INODE_NEW_ATTR)
+
+        /* A repair stores the newest attributes. A READ instead keeps the size that belongs to its data. */
+        if (wait->kind == ATTR_WAIT_INODE && has_newest_attr)
             wait->attr = *event->attr;
-        if (event->kind == INODE_PAGES_WRITTEN && event->start < wait->read_end && event->end > wait->read_start)
+
+        /* The READ may have overtaken this write, and would cache the old data (rule 6 in inode_state.h). */
+        bool overlaps_read = event->start < wait->read_end && event->end > wait->read_start;
+        if (event->kind == INODE_PAGES_WRITTEN && overlaps_read)
             set_result(wait, ATTR_WAIT_OUTDATED);
+
+        /* Any thread that gets the inode's lock proves that the last unchecked reply has been applied. The other parts
+         * do not count for every wait, so pass_blocking_steps and attr_barrier_verify remove them. */
         if (event->kind == INODE_REPAIRED)
             wait->parts &= ~(event->parts & INODE_REPLY);
-        if (is_read(wait) && results & INODE_REPLY &&
-            (event->kind == INODE_SET ? event->attr->size != wait->attr.size : event->end > wait->attr.size))
+
+        /* A worker must not store the READ's size over the newer one from this mount's own change. */
+        if (is_read(wait) && has_unchecked_reply && changes_awaited_size(wait, event))
             end_read_after_resize(wait, event);
     }
 }
@@ -91,11 +113,16 @@ void attr_barrier_record(struct attr_barrier *barrier, uint64_t id, const struct
     struct inode_state *state = lookup_counts_state(&barrier->fs->inodes, id);
     if (!state)
         return;
+
+    /* The step can accept this thread as a safe lister only if the completer has resumed (rule 9 in inode_state.h). */
     if (event->kind == INODE_FETCHED && state->has_completed)
         attr_barrier_poll_completer(barrier, id);
+
     bool was_dropping = state->contents == PART_DROPPING;
     uint64_t old_version = state->version, old_bytes = state->bytes;
     unsigned results = inode_state_step(state, event);
+
+    /* inode_state_step does no I/O, so its results are carried out here, before the caller sends its reply. */
     if (event->attr && state->version != old_version)
         direct_io_record_version(barrier->fs, event->attr);
     if (state->contents == PART_DROPPING && !was_dropping)
@@ -108,12 +135,15 @@ void attr_barrier_record(struct attr_barrier *barrier, uint64_t id, const struct
         kept_reads_on_attr(&barrier->fs->kept_reads, event->attr);
     if (results & INODE_DROP_RANGE && barrier->fs->notifier)
         notifier_range(barrier->fs->notifier, id, event->start, event->end - event->start);
+
+    /* A running worker may have missed this event, so pass_blocking_steps must know what is stale again. */
     for (size_t i = 0; barrier->busy && i < ATTR_BARRIER_THREADS; i++) {
         if (barrier->repairs[i].worker.id != id)
             continue;
         barrier->repairs[i].results |= results;
         barrier->repairs[i].has_shrunk |= state->bytes < old_bytes;
     }
+
     update_waits(barrier, id, event, results);
 }
 
@@ -175,6 +205,8 @@ static bool may_truncate_pages(const struct attr_barrier *barrier, uint64_t id, 
     for (size_t i = 0; barrier->busy && i < ATTR_BARRIER_THREADS; i++)
         if (may_zero(&barrier->repairs[i], id) && (size == ANY_SIZE || barrier->repairs[i].sent_size == size))
             return true;
+
+    /* The worker of a killed daemon can still resume after the takeover, and zero the page. */
     for (size_t i = 0; barrier->has_old_workers && i < RECENT_RESIZES_WORKERS_MAX; i++) {
         const struct resizing_worker *worker = find_old_worker(barrier, id, i);
         if (worker && (size == ANY_SIZE || worker->size == (uint64_t)size))
@@ -198,17 +230,27 @@ bool attr_barrier_may_zero_small_file(const struct attr_barrier *barrier)
     return false;
 }
 
+/* Returns whether a drop of pages must follow a worker's zeroing, which could otherwise hit a page that is read or
+ * written after the drop. A blocked worker does not count, because it may wait for a page of the waiting program. */
 static bool is_behind_resize(const struct attr_barrier *barrier, const struct attr_wait *wait)
 {
-    for (size_t i = 0; is_drop(wait) && barrier->has_old_workers && i < RECENT_RESIZES_WORKERS_MAX; i++) {
+    if (!is_drop(wait))
+        return false;
+
+    /* An earlier daemon's workers got their sizes before any wait of this daemon began. */
+    for (size_t i = 0; barrier->has_old_workers && i < RECENT_RESIZES_WORKERS_MAX; i++) {
         const struct resizing_worker *worker = find_old_worker(barrier, wait->attr.id, i);
         if (worker && inode_probe_thread_state((pid_t)worker->thread) == 'R')
             return true;
     }
-    for (size_t i = 0; is_drop(wait) && i < ATTR_BARRIER_THREADS; i++)
-        if (may_zero(&barrier->repairs[i], wait->attr.id) && barrier->repairs[i].sent_after < wait->number &&
-            !is_blocked(&barrier->repairs[i].worker, age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS))
+
+    bool is_overdue = age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS;
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++) {
+        const struct attr_repair *repair = &barrier->repairs[i];
+        bool precedes_wait = repair->sent_after < wait->number;
+        if (may_zero(repair, wait->attr.id) && precedes_wait && !is_blocked(&repair->worker, is_overdue))
             return true;
+    }
     return false;
 }
 
@@ -220,19 +262,29 @@ static void record_repaired(struct attr_barrier *barrier, uint64_t id, unsigned 
             barrier->restarts[i].id = 0;
 }
 
-/* Records that the worker has taken the lock and dropped the contents, as far as it had to. That suffices for the waits
- * that began before it, so constant writers starve no program. It changes the state only if nothing has happened since.
- */
+/* Records that the worker has taken the lock and dropped the contents, as far as it had to. */
 static void pass_blocking_steps(struct attr_repair *repair)
 {
     struct attr_barrier *barrier = repair->barrier;
     unsigned new_contents = repair->results & INODE_NEW_CONTENTS;
-    unsigned lasting =
-        repair->blocking & ~(repair->results & (INODE_REPLY | (new_contents ? INODE_CONTENTS : 0))) & ~UNTRACKED_PARTS;
+
+    /* The inode's state gets only the repairs that no event has undone since the worker's start. */
+    unsigned lasting = repair->blocking & ~UNTRACKED_PARTS;
+    if (repair->results & INODE_REPLY)
+        lasting &= ~INODE_REPLY; /* the kernel may still apply a later unchecked reply */
+    if (new_contents && repair->results & INODE_CONTENTS)
+        lasting &= ~INODE_CONTENTS; /* pages may have arrived after the drop, and have become stale too */
     record_repaired(barrier, repair->worker.id, lasting | new_contents);
-    for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
-        if (wait->attr.id == repair->worker.id && !is_behind_resize(barrier, wait))
-            wait->parts &= ~(wait->number <= repair->last_wait ? repair->blocking : lasting);
+
+    /* A call need not see the changes that follow its start. So all steps count for a wait that began before the
+     * worker, and constant writers starve no program. */
+    for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
+        if (wait->attr.id != repair->worker.id || is_behind_resize(barrier, wait))
+            continue;
+        bool precedes_worker = wait->number <= repair->last_wait;
+        wait->parts &= ~(precedes_worker ? repair->blocking : lasting);
+    }
+
     repair->blocking = 0;
 }
 
@@ -296,16 +348,27 @@ void attr_barrier_abandon(struct attr_barrier *barrier, struct attr_wait *wait, 
 
 bool attr_barrier_restart_call(struct attr_barrier *barrier, struct attr_wait *wait)
 {
-    if (!wait->may_abort || !wait->req || !(wait->parts & wait->required) || !S_ISDIR(wait->attr.mode) ||
-        wait->attr.id == ROOT_ID || !fs_records_dentries(barrier->fs))
-        return false;
+    if (!wait->may_abort || !wait->req)
+        return false; /* the reply must be sent */
+    if (!(wait->parts & wait->required))
+        return false; /* the call does not depend on the stale parts */
+    if (!S_ISDIR(wait->attr.mode) || wait->attr.id == ROOT_ID || !fs_records_dentries(barrier->fs))
+        return false; /* a restart helps only if it gives the worker a new path to a directory */
+
+    /* A repair clears the records of its directory, so any record here is of a restart that has not led to one. The
+     * kernel repeats a call only once, so the same thread would return a second ESTALE to its program. Other threads
+     * get restarts only briefly, or a program that polls a removed directory would get ESTALE every time. */
     uint64_t now_ms = uv_now(barrier->timer.loop);
-    struct attr_restart *last = &barrier->restarts[(unsigned)wait->req->caller.pid % ATTR_BARRIER_RESTARTS];
-    for (const struct attr_restart *at = barrier->restarts; at < barrier->restarts + ATTR_BARRIER_RESTARTS; at++)
-        if (at->id == wait->attr.id && now_ms - at->at_ms < RESTART_RECORD_MS &&
-            wait->since_ms >= at->at_ms + (at == last ? 0 : ATTR_BARRIER_LOCK_MS))
+    struct attr_restart *own = &barrier->restarts[(unsigned)wait->req->caller.pid % ATTR_BARRIER_RESTARTS];
+    for (const struct attr_restart *at = barrier->restarts; at < barrier->restarts + ATTR_BARRIER_RESTARTS; at++) {
+        if (at->id != wait->attr.id || now_ms - at->at_ms >= RESTART_RECORD_MS)
+            continue;
+        uint64_t grace_ms = at == own ? 0 : ATTR_BARRIER_LOCK_MS;
+        if (wait->since_ms >= at->at_ms + grace_ms)
             return false;
-    *last = (struct attr_restart){wait->attr.id, now_ms};
+    }
+
+    *own = (struct attr_restart){wait->attr.id, now_ms};
     set_result(wait, ATTR_WAIT_RESTART);
     return true;
 }
@@ -326,30 +389,56 @@ void attr_barrier_on_dirs_followed(struct attr_barrier *barrier)
         wait->awaits_path = false;
 }
 
-/* Without access to the inode, the replies themselves must update it. The attributes then count as current, because the
- * kernel could otherwise never cache them again. */
+static const char *describe_failure(int error)
+{
+    if (error == -ENODEV)
+        return "kvfs cannot see its mount point";
+    if (error == -ESRCH)
+        return "the device was mounted in another PID namespace";
+    return error_text(error);
+}
+
+/* Returns whether the failure of this worker shows that the wait cannot be served. */
+static bool shares_failure(const struct attr_repair *repair, const struct attr_wait *wait)
+{
+    if (wait->attr.id != repair->worker.id || !wait->parts)
+        return false;
+    if (wait->number > repair->last_wait)
+        return false; /* a later wait gets a worker of its own */
+
+    /* Only a write-back needs read permission, and a wait for zeroing needs no worker. */
+    unsigned differences = repair->worker.parts ^ wait->parts;
+    return !(differences & (INODE_DIRTY | INODE_ZEROING));
+}
+
+/* Retries, restarts or abandons the waits of a worker that could not open or lock its inode. */
 static void on_failed(struct attr_repair *repair)
 {
     struct attr_barrier *barrier = repair->barrier;
-    const char *reason = repair->error == -ENODEV  ? "kvfs cannot see its mount point"
-                         : repair->error == -ESRCH ? "the device was mounted in another PID namespace"
-                                                   : error_text(repair->error);
+    const char *reason = describe_failure(repair->error);
+
+    /* A drop needs no access to the inode, so attr_worker_run has done it anyway. */
     if (repair->worker.parts == INODE_CONTENTS) {
         pass_blocking_steps(repair);
         return;
     }
+
     /* A file may be closed during its refresh, and the FORGET may still be queued. */
     bool is_missing = repair->error == -ENOENT || repair->error == -ESTALE;
     bool has_no_path = is_missing || repair->error == -ENOTDIR || (repair->error == -EPERM && !repair->worker.path[0]);
     bool is_evicted = is_missing && kernel_notify_attrs(barrier->fs->conn, ino_of_id(repair->worker.id)) == -ENOENT;
+
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
-        if (wait->attr.id != repair->worker.id || !wait->parts || wait->number > repair->last_wait ||
-            (repair->worker.parts ^ wait->parts) & (INODE_DIRTY | INODE_ZEROING))
+        if (!shares_failure(repair, wait))
             continue;
+
         if (is_evicted)
-            wait->required = 0;
+            wait->required = 0; /* the kernel has no copy that could be stale, so the reply is not unverified */
         else if (has_no_path && (retry_open(barrier, wait) || attr_barrier_restart_call(barrier, wait)))
             continue;
+
+        /* The reply itself must now update the inode. The attributes then count as current, because the kernel could
+         * otherwise never cache them again. */
         attr_barrier_abandon(barrier, wait, reason);
         if (wait->kind == ATTR_WAIT_INODE)
             record_repaired(barrier, wait->attr.id, ATTRS | INODE_REPLY);
@@ -492,23 +581,39 @@ void attr_barrier_start_workers(struct attr_barrier *barrier)
     }
 }
 
+/* `finished` is as in attr_barrier_end_waits. */
+static bool may_end_wait(struct attr_barrier *barrier, const struct attr_wait *wait, uint64_t finished)
+{
+    if (wait->parts || attr_barrier_awaits_reader(barrier, wait))
+        return false;
+    if (wait->kind != ATTR_WAIT_INODE || wait->is_urgent)
+        return true;
+
+    /* A worker that is still inside the mount would make an unmount directly after this call fail. */
+    return wait->attr.id == finished || age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS;
+}
+
 void attr_barrier_end_waits(struct attr_barrier *barrier, uint64_t finished)
 {
     struct attr_wait *wait = TAILQ_FIRST(&barrier->waits);
     while (wait) {
         uint64_t id = wait->attr.id;
+
+        /* No worker serves this part. It ends when no other worker may zero a page any more. */
         if (wait->parts == INODE_ZEROING && !attr_barrier_may_zero(barrier, id))
             wait->parts = 0;
-        if (wait->parts || attr_barrier_awaits_reader(barrier, wait) ||
-            !(wait->kind != ATTR_WAIT_INODE || wait->is_urgent || id == finished ||
-              age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)) {
+        if (!may_end_wait(barrier, wait, finished)) {
             wait = TAILQ_NEXT(wait, link);
             continue;
         }
+
+        /* If the size is stale again or was not required, the notification makes the kernel discard the reply. */
         TAILQ_REMOVE(&barrier->waits, wait, link);
         if (wait->kind == ATTR_WAIT_INODE && wait->result == ATTR_WAIT_DONE &&
             inode_state_hides_reply(attr_barrier_state(barrier, id)))
             kernel_notify_attrs(barrier->fs->conn, ino_of_id(id));
+
+        /* The callback may change the list of waits, so the scan starts again. */
         wait->on_done(wait);
         wait = TAILQ_FIRST(&barrier->waits);
     }
@@ -539,14 +644,23 @@ void attr_barrier_keep_size(struct attr_barrier *barrier, struct attr_wait *read
 
 bool attr_barrier_is_resizing(const struct attr_barrier *barrier, uint64_t id)
 {
-    for (const struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
-        if (wait->attr.id == id && wait->parts & INODE_SIZE &&
-            age_ms(barrier, wait) < (is_read(wait) ? ATTR_BARRIER_LOCK_MS : ATTR_BARRIER_OPTIONAL_MS))
+    /* A worker is about to get a size. The time limits keep a stuck repair from delaying other clients' writes. */
+    for (const struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
+        if (wait->attr.id != id || !(wait->parts & INODE_SIZE))
+            continue;
+        uint64_t limit_ms = is_read(wait) ? ATTR_BARRIER_LOCK_MS : ATTR_BARRIER_OPTIONAL_MS;
+        if (age_ms(barrier, wait) < limit_ms)
             return true;
-    for (size_t i = 0; barrier->busy && i < ATTR_BARRIER_THREADS; i++)
-        if (barrier->repairs[i].worker.id == id && barrier->repairs[i].is_resizing &&
-            uv_now(barrier->timer.loop) - barrier->repairs[i].sent_ms < ATTR_BARRIER_LOCK_MS)
+    }
+
+    /* A worker that has got a size may still be applying it after its wait has ended. */
+    for (size_t i = 0; barrier->busy && i < ATTR_BARRIER_THREADS; i++) {
+        const struct attr_repair *repair = &barrier->repairs[i];
+        if (repair->worker.id != id || !repair->is_resizing)
+            continue;
+        if (uv_now(barrier->timer.loop) - repair->sent_ms < ATTR_BARRIER_LOCK_MS)
             return true;
+    }
     return false;
 }
 
@@ -731,12 +845,15 @@ bool attr_barrier_serve(struct attr_barrier *barrier, struct kernel_request *req
         recent_resizes_remove_worker(&barrier->fs->tables->resizes, (uint32_t)req->caller.pid);
     if (!repair)
         return false;
+
+    /* Each case is a step of attr_worker_run. None goes to the store, so a repair costs no round trip. */
     if (req->opcode == FUSE_GETATTR && attr_worker_peek(&repair->worker, &cached)) {
         serve_fetch(repair, req, &cached);
     } else if (req->opcode == FUSE_GETATTR) {
         /* The store would lease a directory that the worker only traverses, and writers would wait for its recall. */
         attr_barrier_reply_unchanged(req, ino == ino_of_id(repair->worker.id) ? repair->type : S_IFDIR);
     } else if (req->opcode == FUSE_LOOKUP && control_inodes_has_ino(ino)) {
+        /* An unprivileged worker opens a file by a second name in .kvfs. */
         repair->worker.alias_dir = ino;
         attr_barrier_reply_alias(req, repair->worker.id, repair->type);
     } else if (req->opcode == FUSE_LOOKUP && ino == ino_of_id(repair->worker.id)) {
@@ -744,13 +861,15 @@ bool attr_barrier_serve(struct attr_barrier *barrier, struct kernel_request *req
     } else if (req->opcode == FUSE_OPEN) { /* a FLUSH would block the exit of a killed kvfs */
         kernel_reply_open(req, &(struct kernel_file){.keep_cache = true, .noflush = true});
     } else if (req->opcode == FUSE_FSYNC) {
-        kernel_reply_error(req, 0);
+        kernel_reply_error(req, 0); /* the worker needs only the write-back that precedes this request */
     } else if (req->opcode == FUSE_REMOVEXATTR && !repair->first_wait) {
+        /* The worker holds the inode's lock until the reply, so withholding that excludes writers. */
         repair->lock_request = req;
         repair->unlock_ms = uv_now(barrier->timer.loop) + ATTR_BARRIER_OPTIONAL_MS;
         record_repaired(barrier, repair->worker.id, INODE_REPLY);
         attr_barrier_admit_writers(repair);
     } else if (req->opcode == FUSE_STATFS || req->opcode == FUSE_REMOVEXATTR) {
+        /* These calls are only probes. Their arrival proves that requests carry the workers' thread ids. */
         repair->worker.is_recognized = true;
         barrier->doubts_thread_ids = false;
         kernel_reply_error(req, EOPNOTSUPP);

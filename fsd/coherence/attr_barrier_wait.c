@@ -75,25 +75,42 @@ static bool is_reply_withheld(const struct attr_barrier *barrier, uint64_t id, p
     return false;
 }
 
-/* A READ waits for the inode's lock, whose holder may be waiting for the READ's page. */
+/* A READ waits for the inode's lock, whose holder may be waiting for the READ's page. Ends that wait in a way that
+ * exposes no null bytes, whenever the holder applies its reply. */
 static void break_lock_deadlock(struct attr_barrier *barrier, struct attr_wait *read)
 {
     const struct inode_state *state = attr_barrier_state(barrier, read->attr.id);
     struct attr_worker *worker = attr_barrier_find_worker(barrier, read);
     struct stat cached;
+
+    /* There is no deadlock while the worker runs, or while the writer may only have been preempted. */
     bool is_overdue = age_ms(barrier, read) >= ATTR_BARRIER_OPTIONAL_MS;
-    if ((worker ? !is_blocked(worker, is_overdue) : !is_overdue) || attr_barrier_awaits_writer(barrier, read))
+    bool is_stalled = worker ? is_blocked(worker, is_overdue) : is_overdue;
+    if (!is_stalled || attr_barrier_awaits_writer(barrier, read))
         return;
+
+    /* A writer that waits for a page cannot continue. Any other first gets time to apply its reply. */
     int writer = inode_probe_thread_state((pid_t)state->writer);
-    if (writer != 'D' &&
-        age_ms(barrier, read) < (writer == 'R' || writer < 0 ? PREEMPTION_MS : ATTR_BARRIER_OPTIONAL_MS))
+    bool is_writer_blocked = writer == 'D';
+    bool is_writer_hidden = writer < 0;
+    uint64_t grace_ms = writer == 'R' || is_writer_hidden ? PREEMPTION_MS : ATTR_BARRIER_OPTIONAL_MS;
+    if (!is_writer_blocked && age_ms(barrier, read) < grace_ms)
         return;
-    read->blocks_write = (writer == 'D' || writer < 0) && !state->reply_sets_size;
-    bool is_applied = writer != 'D' && writer > 0 && !is_reply_withheld(barrier, read->attr.id, (pid_t)state->writer);
-    if (is_applied || is_reply_harmless(state, read))
+    read->blocks_write = (is_writer_blocked || is_writer_hidden) && !state->reply_sets_size;
+
+    /* The lock only serves to await the writer's reply. If that is applied or harmless, the size suffices. */
+    bool is_applied =
+        !is_writer_blocked && writer > 0 && !is_reply_withheld(barrier, read->attr.id, (pid_t)state->writer);
+    if (is_applied || is_reply_harmless(state, read)) {
         read->parts = INODE_SIZE;
-    else if (state->reply_sets_size && worker && attr_worker_peek(worker, &cached) &&
-             (uint64_t)cached.st_size == state->reply_bytes)
+        return;
+    }
+
+    /* A setattr that has stored its size keeps it until the page is unlocked. Any other reply may still raise the size
+     * over the null bytes after the READ's data. */
+    bool has_stored_size = state->reply_sets_size && worker && attr_worker_peek(worker, &cached) &&
+                           (uint64_t)cached.st_size == state->reply_bytes;
+    if (has_stored_size)
         attr_barrier_keep_size(barrier, read, state->reply_bytes);
     else
         set_result(read, ATTR_WAIT_TOO_LARGE);
@@ -159,23 +176,39 @@ static void release_page(struct attr_barrier *barrier, struct attr_wait *write, 
         attr_barrier_keep_size(barrier, read, bytes);
 }
 
-/* A write waits for the drop of a page that it may have locked itself, or whose READ waits for the write to end.
- * A truncation also blocks the write-back of a modified page, and then drops all pages itself. */
+/* A write waits for the drop of a page that it may have locked itself, or whose READ waits for the write to end. Ends
+ * the write's wait or the READ's, so that the page is unlocked. */
 static void break_drop_deadlock(struct attr_barrier *barrier, struct attr_wait *write)
 {
     const struct attr_worker *worker = attr_barrier_find_worker(barrier, write);
-    bool is_overdue = age_ms(barrier, write) >= ATTR_BARRIER_OPTIONAL_MS;
-    bool is_complete = worker && worker->is_at_last_page;
-    if (!worker || !(is_complete || is_overdue) || !is_blocked(worker, is_overdue) ||
-        awaits_hidden_reader(barrier, write) || attr_barrier_awaits_reader(barrier, write))
+    if (!worker)
         return;
+
+    /* The write itself may have locked the last page, so a worker that blocks there gets no further time. */
+    bool is_overdue = age_ms(barrier, write) >= ATTR_BARRIER_OPTIONAL_MS;
+    bool is_at_last_page = worker->is_at_last_page;
+    if (!(is_at_last_page || is_overdue) || !is_blocked(worker, is_overdue))
+        return;
+    if (awaits_hidden_reader(barrier, write) || attr_barrier_awaits_reader(barrier, write))
+        return; /* the new size would expose null bytes to a reader that still has an old page */
+
+    /* All other pages are gone, and a locked page has no valid data yet. The waiting READs must not fill it with data
+     * from before the write. */
     struct attr_wait *read = find_wait(barrier, write->attr.id, ATTR_WAIT_READ);
-    for (; read && is_complete; read = find_wait(barrier, write->attr.id, ATTR_WAIT_READ))
-        set_result(read, ATTR_WAIT_OUTDATED);
+    if (is_at_last_page) {
+        for (; read; read = find_wait(barrier, write->attr.id, ATTR_WAIT_READ))
+            set_result(read, ATTR_WAIT_OUTDATED);
+        set_result(write, ATTR_WAIT_DONE);
+        return;
+    }
+
     if (read)
         release_page(barrier, write, read);
-    if (is_complete || (has_pending(barrier->fs->conn, FUSE_SETATTR) && !has_pending(barrier->fs->conn, FUSE_READ) &&
-                        !has_pending(barrier->fs->conn, FUSE_WRITE)))
+
+    /* A truncation also blocks the write-back of a modified page, and then drops all pages itself. That is the cause
+     * if no pending READ or WRITE can have locked the page. */
+    const struct kernel_conn *conn = barrier->fs->conn;
+    if (has_pending(conn, FUSE_SETATTR) && !has_pending(conn, FUSE_READ) && !has_pending(conn, FUSE_WRITE))
         set_result(write, ATTR_WAIT_DONE);
 }
 
@@ -234,31 +267,54 @@ static void check_invariants(const struct attr_barrier *barrier)
     }
 }
 
+/* Returns whether the kernel keeps discarding a size that the wait requires, probably because of local writes. */
+static bool is_starved_by_writes(const struct attr_barrier *barrier, const struct attr_wait *wait)
+{
+    if (wait->kind != ATTR_WAIT_INODE || wait->only_size)
+        return false; /* the program of any other wait holds a page or the inode's lock */
+
+    bool requires_size = wait->parts & wait->required & INODE_SIZE;
+    return requires_size && wait->fetches >= OPTIONAL_FETCHES_MAX && has_pending(barrier->fs->conn, FUSE_WRITE);
+}
+
+/* Applies the remedies for a wait that makes no progress. Each sees the parts that the previous one has left. */
+static void supervise_wait(struct attr_barrier *barrier, struct attr_wait *wait)
+{
+    if (is_read(wait) && wait->parts & INODE_REPLY)
+        break_lock_deadlock(barrier, wait);
+    if (is_read(wait) && wait->parts == INODE_SIZE)
+        break_size_deadlock(barrier, wait);
+    if (is_drop(wait))
+        break_drop_deadlock(barrier, wait);
+
+    if (age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)
+        drop_optional_parts(barrier, wait);
+    if (is_starved_by_writes(barrier, wait))
+        attr_barrier_exclude_writers(barrier, wait);
+
+    /* The deadlines come last, because they fail the call or leave its reply unverified. */
+    if (wait->parts)
+        check_deadlines(barrier, wait);
+}
+
+/* Polls while replies wait, because a thread that blocks in the kernel causes no event. */
 static void on_tick(uv_timer_t *timer)
 {
     struct attr_barrier *barrier = timer->data;
+
+    /* A worker that has stored the size of a READ blocks on that READ's page, and sends no further fetch. */
     for (struct attr_repair *repair = barrier->repairs; repair < barrier->repairs + ATTR_BARRIER_THREADS; repair++)
         while (find_wait(barrier, repair->worker.id, ATTR_WAIT_READ) && attr_barrier_verify(repair))
             continue;
-    for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
-        if (is_read(wait) && wait->parts & INODE_REPLY)
-            break_lock_deadlock(barrier, wait);
-        if (is_read(wait) && wait->parts == INODE_SIZE)
-            break_size_deadlock(barrier, wait);
-        if (is_drop(wait))
-            break_drop_deadlock(barrier, wait);
-        if (age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)
-            drop_optional_parts(barrier, wait);
-        if (wait->kind == ATTR_WAIT_INODE && !wait->only_size && wait->parts & wait->required & INODE_SIZE &&
-            wait->fetches >= OPTIONAL_FETCHES_MAX && has_pending(barrier->fs->conn, FUSE_WRITE))
-            attr_barrier_exclude_writers(barrier, wait);
-        if (wait->parts)
-            check_deadlines(barrier, wait);
-    }
+
+    for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
+        supervise_wait(barrier, wait);
+
     attr_barrier_end_waits(barrier, 0);
     attr_barrier_start_workers(barrier);
     for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
         attr_barrier_admit_writers(&barrier->repairs[i]);
+
     check_invariants(barrier);
     if (TAILQ_EMPTY(&barrier->waits))
         uv_timer_stop(timer);

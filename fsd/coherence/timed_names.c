@@ -112,22 +112,33 @@ double timed_names_grant(const struct fs_call *call, uint64_t id, double limit_s
     struct timed_names *names = fs->timed_names;
     uint64_t dir = call->dentry.dir;
     pid_t thread = call->req->caller.pid;
-    if (limit_s <= 0 || !dir || !get_slots(names) || names->is_paused || !fs_has_leases(fs) ||
-        timed_names_has_stale(fs))
+    if (limit_s <= 0 || !dir || !get_slots(names) || names->is_paused || !fs_has_leases(fs))
         return 0;
+    if (timed_names_has_stale(fs))
+        return 0; /* new timeouts could prolong the wait for the stale names without limit */
+
     int64_t now_ms = clock_now_ms();
     uint64_t hash = hash_name(dir, fs_dentry_name(&call->dentry));
     const struct name_range name = {dir, hash % TIMED_NAMES_SLOTS};
-    if (name_backoff_has(&names->slots->backoff, dir, hash, now_ms) ||
-        (id && lookup_counts_old_name(&fs->inodes, id) == tag_of(name)))
+    if (name_backoff_has(&names->slots->backoff, dir, hash, now_ms))
+        return 0; /* another client is likely to change the name, and may have to wait for the timeout */
+    if (id && lookup_counts_old_name(&fs->inodes, id) == tag_of(name))
+        return 0; /* this mount's rename may still move the dentry, and the timeout with it (move_timeout) */
+
+    /* The timeout starts when the thread resumes, so the mount must be able to observe that. */
+    if (fs->barrier->doubts_thread_ids || !sent_replies_can_observe(&fs->sent_replies, thread))
         return 0;
-    if (fs->barrier->doubts_thread_ids || !sent_replies_can_observe(&fs->sent_replies, thread) ||
-        sent_replies_add(&fs->sent_replies, (struct sent_reply){SENT_TIMED_NAME, thread, dir, .slot = name.slot}) < 0)
+    if (sent_replies_add(&fs->sent_replies, (struct sent_reply){SENT_TIMED_NAME, thread, dir, .slot = name.slot}) < 0)
         return 0;
+
+    /* If this daemon dies, its successor must wait for the name too. */
     if (fs->journal)
         fs->journal->header->flags |= JOURNAL_HAS_TIMED_NAMES;
     timed_names_journal_thread(fs, thread);
-    return MIN(limit_s, (double)MAX(0, MIN(TIMED_NAMES_MS, fs->lease.end_ms - now_ms)) / 1000);
+
+    /* After the cache lease, writers no longer wait for this mount. */
+    int64_t timeout_ms = MAX(0, MIN(TIMED_NAMES_MS, fs->lease.end_ms - now_ms));
+    return MIN(limit_s, (double)timeout_ms / 1000);
 }
 
 void timed_names_on_applied(struct fs *fs, const struct sent_reply *reply)

@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 /* Runs in the parent. Exits when the child reports that it is ready, or terminates. */
-static void __attribute__((noreturn)) wait_for_child(pid_t child, int fd)
+[[noreturn]] static void wait_for_child(pid_t child, int fd)
 {
     char byte;
     ssize_t got;

@@ -25,5 +25,7 @@ bool proc_status_sees_all(void);
 /* Fills *ret_status. Unless `groups` is NULL, appends the supplementary groups to it as little-endian uint32 values.
  * Returns -errno on failure, for example if the process is hidden from kvfs. */
 int proc_status_read(pid_t thread, struct proc_status *ret_status, struct buf *groups);
+/* The type of proc_status_read. Code that does no I/O gets that function from its caller. */
+typedef int proc_status_reader(pid_t thread, struct proc_status *ret_status, struct buf *groups);
 
 #endif

@@ -50,7 +50,7 @@ static void find_program(char ret_path[PATH_MAX])
 
 /* The standard input of kvguard is a socket to the keeper. Its standard output is the read end of a pipe, whose write
  * end all daemons inherit. */
-static _Noreturn void exec_guard(int socket, int pipe)
+[[noreturn]] static void exec_guard(int socket, int pipe)
 {
     char *path = NULL; /* for fusermount3 */
     for (char **variable = environ; *variable; variable++)

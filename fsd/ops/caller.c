@@ -158,7 +158,7 @@ void caller_require_owner(struct kernel_request *req, struct kv_request *request
 static const struct kv_request *add_conditions(struct fs_call *call, const struct caller_info *caller,
                                                const struct kv_attr *attr)
 {
-    struct kv_request *request = &call->second;
+    struct kv_request *request = &call->saved_request;
     struct stat file = attr ? attr_to_stat(attr, &call->fs->view) : (struct stat){0};
     bool chowns = request->options & (KV_OPT_UID | KV_OPT_GID);
     bool capable = caller_has_cap_for(caller, chowns ? CAP_CHOWN : CAP_FOWNER, &file);
@@ -187,7 +187,7 @@ static const struct kv_request *finish_stat(struct fs_call *call, const struct k
  * The kernel has already removed S_ISGID from a mode that must not have it. It does not check an empty setattr. */
 static const struct kv_request *adopt_kernel_check(struct fs_call *call)
 {
-    struct kv_request *request = &call->second;
+    struct kv_request *request = &call->saved_request;
     struct kernel_owner checked = lookup_counts_owner(&call->fs->inodes, request->inode.id);
     uint32_t group = htole32(checked.gid);
     if (request->op == KV_OP_SETATTR &&
@@ -211,6 +211,6 @@ const struct kv_request *caller_add_conditions(struct fs_call *call)
     }
     call->saved_finish = call->finish;
     call->finish = finish_stat;
-    call->fs->request = (struct kv_request){.op = KV_OP_STAT, .inode = call->second.inode};
+    call->fs->request = (struct kv_request){.op = KV_OP_STAT, .inode = call->saved_request.inode};
     return &call->fs->request;
 }

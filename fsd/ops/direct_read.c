@@ -44,9 +44,9 @@ static const struct kv_request *finish_blocks(struct fs_call *call, const struct
 static const struct kv_request *request_data(struct fs_call *call)
 {
     call->finish = call->uses_blocks ? finish_blocks : finish_read;
-    call->second = (struct kv_request){
+    call->saved_request = (struct kv_request){
         .op = KV_OP_READ, .inode = kv_ref_id(call->id), .offset = call->offset, .length = call->size};
-    return &call->second;
+    return &call->saved_request;
 }
 
 static const struct kv_request *finish_stat(struct fs_call *call, const struct kv_reply *reply)
@@ -97,7 +97,7 @@ void direct_read_start(struct kernel_request *req, uint64_t id, uint64_t offset,
     call->uses_blocks = !(flags & O_DIRECT) && fs->lease.is_held && fs->meta_cache.values.bytes_max;
     call->is_open_file = true; /* the stat is fenced like the read */
     call->is_direct = !call->uses_blocks;
-    call->second = (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(id)};
+    call->saved_request = (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(id)};
     bool needs_lease = call->uses_blocks && !meta_cache_has_inode(&fs->meta_cache, id);
-    fs_submit(call, needs_lease ? &call->second : request_data(call));
+    fs_submit(call, needs_lease ? &call->saved_request : request_data(call));
 }

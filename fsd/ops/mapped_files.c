@@ -131,7 +131,8 @@ static void retry_mark_later(struct fs *fs, uint64_t id, const char *reason)
     int64_t now_ms = clock_now_ms();
     if (!inode)
         return;
-    inode->next_mark_ms = now_ms + MARK_RETRY_MS;
+    inode->mark = MARK_FAILED;
+    inode->mark_retry_ms = now_ms + MARK_RETRY_MS;
     if (now_ms < turns->next_mark_warning_ms)
         return;
     turns->next_mark_warning_ms = now_ms + MARK_WARNING_MS;
@@ -157,13 +158,16 @@ static const struct kv_request *finish_mark(struct fs_call *call, const struct k
 void mapped_files_mark(struct fs *fs, uint64_t id, uint64_t write_end)
 {
     struct open_inode *inode = fs->lock_release ? open_files_find_inode(&fs->open_files, id) : NULL;
-    if (!inode || clock_now_ms() < inode->next_mark_ms)
+    if (!inode || inode->mark == MARK_SENT)
+        return;
+    if (inode->mark == MARK_FAILED && clock_now_ms() < inode->mark_retry_ms)
         return;
     if (!has_partial_page(fs, &fs->lock_release->held.locks, id, write_end))
         return;
+
     const struct kv_request mark = mapped_mark_make_write(id);
     struct fs_call *call = fs_call_buffered(fs, finish_mark, id);
-    inode->next_mark_ms = INT64_MAX;
+    inode->mark = MARK_SENT;
     if (call)
         fs_submit_buffered(call, &mark);
     else
@@ -178,12 +182,19 @@ void mapped_files_mark(struct fs *fs, uint64_t id, uint64_t write_end)
  * Rejected: marking at every downgrade after a truncation. Hosts would then take turns at ordinary lock files. */
 static void mark_if_reset(struct fs *fs, const struct kv_request *lock)
 {
-    uint64_t file_bytes = attr_barrier_state(fs->barrier, lock->inode.id)->bytes;
-    if (!(lock->options & KV_OPT_SHARED) || !wal_index_is_reset(wal_files_locks_of(lock), file_bytes))
+    if (!(lock->options & KV_OPT_SHARED))
         return;
+
+    /* SQLite does not announce a reset. The lock's byte and the size that the truncation has left identify it. */
+    uint64_t file_bytes = attr_barrier_state(fs->barrier, lock->inode.id)->bytes;
+    if (!wal_index_is_reset(wal_files_locks_of(lock), file_bytes))
+        return;
+
+    /* Later users request the same shared lock, but only the process that has reset the index holds it exclusively. */
     struct kv_request exclusive = *lock;
     exclusive.options &= ~(uint64_t)KV_OPT_SHARED;
-    if (held_locks_covers(&fs->lock_release->held, &exclusive))
+    bool is_downgrade = held_locks_covers(&fs->lock_release->held, &exclusive);
+    if (is_downgrade)
         mapped_files_mark(fs, lock->inode.id, file_bytes);
 }
 
@@ -210,7 +221,7 @@ static void log_failure(struct fs_call *call, const struct kv_reply *reply)
 {
     struct logged_path path;
     if (!call->lock.turn.has_logged_failure)
-        log_error("process %" PRIu32 " cannot lock %s (%s); %s", call->second.pid,
+        log_error("process %" PRIu32 " cannot lock %s (%s); %s", call->saved_request.pid,
                   logged_path_find(&call->fs->dentries, call->id, &path), reason_of(reply), advice_for(reply->error));
     call->lock.turn.has_logged_failure = true;
 }
@@ -221,13 +232,13 @@ static void log_wait(struct fs_call *call, int64_t now_ms)
     if (lock_turns_should_log(&call->fs->lock_release->turns, &call->lock.turn, now_ms))
         log_warning("process %" PRIu32 " waits up to %d s to lock %s (%s); to run such programs at the same time, use "
                     "one host, or give each host its own file",
-                    call->second.pid, LOCK_TURNS_WAIT_MS / 1000, logged_path_find(&call->fs->dentries, call->id, &path),
-                    call->lock.attempt.reason);
+                    call->saved_request.pid, LOCK_TURNS_WAIT_MS / 1000,
+                    logged_path_find(&call->fs->dentries, call->id, &path), call->lock.attempt.reason);
 }
 
 static bool host_has_locks(const struct fs_call *call)
 {
-    struct kv_request whole = call->second;
+    struct kv_request whole = call->saved_request;
     whole.options &= ~(uint64_t)KV_OPT_SHARED;
     whole.owner = ~whole.owner;
     whole.offset = whole.length = 0;
@@ -256,15 +267,15 @@ static void mark_owners_as_services(const struct fs_call *call)
 
 static enum lock_turn turn_of(const struct fs_call *call)
 {
-    return (enum lock_turn)(call->second.mode & ~(uint32_t)LOCK_TURN_TRUSTS_MEMORY);
+    return (enum lock_turn)(call->saved_request.mode & ~(uint32_t)LOCK_TURN_TRUSTS_MEMORY);
 }
 
 static void set_turn(struct fs_call *call, enum lock_turn turn)
 {
-    call->second.mode = turn | (call->second.mode & LOCK_TURN_TRUSTS_MEMORY);
-    call->second.options &= ~(uint64_t)KV_OPT_WAIT;
+    call->saved_request.mode = turn | (call->saved_request.mode & LOCK_TURN_TRUSTS_MEMORY);
+    call->saved_request.options &= ~(uint64_t)KV_OPT_WAIT;
     if (turn == LOCK_TURN_WAIT || call->req->opcode == FUSE_SETLKW)
-        call->second.options |= KV_OPT_WAIT;
+        call->saved_request.options |= KV_OPT_WAIT;
 }
 
 /* A request that is only cancelled stays in the store's queue, and would get the turn for a process that has ended. */
@@ -295,15 +306,15 @@ static void on_check(struct fs_call *call)
  * marked instead, the next attempt waits as usual. */
 static bool may_await_new_database(const struct fs_call *call)
 {
-    return turn_of(call) == LOCK_TURN_CHECK && wal_files_is_on_database(&call->second) && !host_has_locks(call);
+    return turn_of(call) == LOCK_TURN_CHECK && wal_files_is_on_database(&call->saved_request) && !host_has_locks(call);
 }
 
 /* Returns false if the request fails. */
 static bool continue_after_busy(struct fs_call *call, const struct kv_reply *reply, int *error)
 {
     int64_t now_ms = loop_now_ms(call);
-    int64_t end_ms = lock_turns_plan_wait(&call->fs->lock_release->turns, &call->second, host_has_locks(call), now_ms,
-                                          &call->lock.turn);
+    int64_t end_ms = lock_turns_plan_wait(&call->fs->lock_release->turns, &call->saved_request, host_has_locks(call),
+                                          now_ms, &call->lock.turn);
     bool awaits_database = may_await_new_database(call);
     if (awaits_database)
         end_ms = MIN(end_ms, now_ms + 1); /* until the first check */
@@ -340,7 +351,7 @@ static bool continue_after_wait(struct fs_call *call, const struct kv_reply *rep
     }
 
     /* SQLite's threads may open two indexes at once. It repeats the request, and both are soon shared. */
-    bool is_lasting_deadlock = reply->error == -EDEADLK && !wal_files_locks_of(&call->second);
+    bool is_lasting_deadlock = reply->error == -EDEADLK && !wal_files_locks_of(&call->saved_request);
     if (is_lasting_deadlock || reply->error == -ENOLCK)
         log_failure(call, reply);
     if (reply->error != -EAGAIN || call->req->opcode != FUSE_SETLKW || call->req->is_interrupted)
@@ -353,7 +364,7 @@ static bool continue_after_wait(struct fs_call *call, const struct kv_reply *rep
 static void update_trust(struct fs_call *call, const struct kv_reply *reply, int error)
 {
     struct open_file *file = open_files_find(&call->fs->open_files, call->req->fh);
-    const struct kv_request *lock = &call->second;
+    const struct kv_request *lock = &call->saved_request;
     if (!file)
         return;
     if (lock->mode & LOCK_TURN_TRUSTS_MEMORY && error == -ENOLCK) {
@@ -368,14 +379,14 @@ void mapped_files_begin_lock(struct fs_call *call)
 {
     const struct lock_turns *turns = &call->fs->lock_release->turns;
     int64_t now_ms = loop_now_ms(call);
-    if (!(call->second.options & KV_OPT_TURN))
+    if (!(call->saved_request.options & KV_OPT_TURN))
         return;
-    mark_if_reset(call->fs, &call->second);
-    if (lock_turns_has_waited(turns, &call->second, now_ms))
-        call->second.mode = LOCK_TURN_JOIN;
+    mark_if_reset(call->fs, &call->saved_request);
+    if (lock_turns_has_waited(turns, &call->saved_request, now_ms))
+        call->saved_request.mode = LOCK_TURN_JOIN;
     const struct open_file *file = open_files_find(&call->fs->open_files, call->req->fh);
-    if (call->second.options & KV_OPT_SHARED && file && file->trusts_memory)
-        call->second.mode |= LOCK_TURN_TRUSTS_MEMORY;
+    if (call->saved_request.options & KV_OPT_SHARED && file && file->trusts_memory)
+        call->saved_request.mode |= LOCK_TURN_TRUSTS_MEMORY;
 }
 
 bool mapped_files_continue_lock(struct fs_call *call, const struct kv_reply *reply, int *error)
@@ -387,18 +398,20 @@ bool mapped_files_continue_lock(struct fs_call *call, const struct kv_reply *rep
         return true;
     if (reply->error == -EBUSY && continue_after_busy(call, reply, error))
         return true;
+
     int64_t now_ms = loop_now_ms(call);
-    if (*error && call->second.options & KV_OPT_TURN)
+    if (*error && call->saved_request.options & KV_OPT_TURN)
         update_trust(call, reply, *error);
     if (!*error)
-        lock_turns_record_grant(&call->fs->lock_release->turns, &call->second, now_ms);
+        lock_turns_record_grant(&call->fs->lock_release->turns, &call->saved_request, now_ms);
     if (!*error || !wait->end_ms)
         return false;
+
     if (*error == -EAGAIN && call->req->opcode == FUSE_SETLKW)
         *error = -EINTR; /* a signal has kept it from waiting for the conflicting lock */
     /* SQLite retries after EINTR, so a program that handles Ctrl-C would wait again. */
     if (*error == -EINTR && signals_check_fatal(call->req->caller.pid, true) > 0)
         *wait = (struct turn_wait){.end_ms = now_ms, .is_interrupted = true, .has_logged_failure = true};
-    lock_turns_record_failure(&call->fs->lock_release->turns, &call->second, wait, now_ms);
+    lock_turns_record_failure(&call->fs->lock_release->turns, &call->saved_request, wait, now_ms);
     return false;
 }

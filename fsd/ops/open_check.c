@@ -10,7 +10,7 @@
 
 enum { ACL_READS_MAX = 8 };
 
-/* Stored in call->second_bytes. */
+/* Stored in call->saved_bytes. */
 struct open_check {
     struct kv_attr file;
     uint64_t recall_count; /* of the call's first request */
@@ -18,7 +18,7 @@ struct open_check {
     bool is_permitted; /* by `file` and the last ACL */
 };
 
-static struct open_check *check_of(const struct fs_call *call) { return (void *)call->second_bytes.data; }
+static struct open_check *check_of(const struct fs_call *call) { return (void *)call->saved_bytes.data; }
 
 /* The name or the file may have been recalled between the requests, so the result has no lease. */
 static const struct kv_request *end_check(struct fs_call *call, int error)
@@ -33,8 +33,8 @@ static const struct kv_request *end_check(struct fs_call *call, int error)
 static const struct kv_request *request_stat(struct fs_call *call, uint64_t id, fs_finish *finish)
 {
     call->finish = finish;
-    call->second = (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(id)};
-    return &call->second;
+    call->saved_request = (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(id)};
+    return &call->saved_request;
 }
 
 static bool is_permitted(struct fs_call *call, struct bytes acl)
@@ -86,9 +86,9 @@ static const struct kv_request *check_file(struct fs_call *call)
         return end_check(call, is_permitted(call, (struct bytes){0}) ? 0 : -ESTALE);
     check->acl_reads++;
     call->finish = finish_acl;
-    call->second =
+    call->saved_request =
         (struct kv_request){.op = KV_OP_GETXATTR, .inode = kv_ref_id(check->file.id), .name = bytes_of(ACL_ACCESS)};
-    return &call->second;
+    return &call->saved_request;
 }
 
 /* Returns whether the kernel may forbid O_CREAT on the file because it is in a shared sticky directory. */
@@ -111,7 +111,7 @@ const struct kv_request *open_check_start(struct fs_call *call, uint64_t dir, co
                                           fs_finish *finish)
 {
     const struct open_check check = {.file = *file, .recall_count = call->recall_count};
-    if (buf_append(&call->second_bytes, &check, sizeof check) < 0)
+    if (buf_append(&call->saved_bytes, &check, sizeof check) < 0)
         return finish(call, &(struct kv_reply){.error = -ENOMEM, .attr = *file});
     call->saved_finish = finish;
     return dir ? request_stat(call, dir, finish_parent) : check_file(call);

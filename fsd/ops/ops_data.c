@@ -179,88 +179,135 @@ static fs_finish *choose_write_finish(const struct kernel_file *file)
     return file->flags & O_APPEND ? finish_direct_append : finish_direct_write;
 }
 
-/* An O_APPEND write goes to the current end of the file in the store, because other hosts may have appended since the
- * kernel computed its offset. The write-back of a mapping always uses its offset. */
-static void write_data(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
-                       struct kernel_file *file)
+/* The write-back of a mapping always uses its offset. */
+static bool is_append(const struct kernel_file *file) { return file->flags & O_APPEND && !file->writepage; }
+
+/* Whether the file has set-id bits that a write must clear, and for which the kernel has sent no setattr. */
+enum setid_bits { SETID_NONE, SETID_PRESENT, SETID_UNKNOWN };
+
+static enum setid_bits find_setid_bits(struct kernel_request *req, uint64_t id)
 {
-    bool append = file->flags & O_APPEND && !file->writepage;
-    if (!append && offset < MAX_OFFSET && size > (size_t)(MAX_OFFSET - offset))
-        size = (size_t)(MAX_OFFSET - offset); /* a short write, as in write(2) */
+    if (!req->drops_setid || !is_direct_handle(req))
+        return SETID_NONE;
 
-    bool is_paged = paged_write_is_paged(file);
-    if (is_paged && !paged_write_begin(req, id_of_ino(ino), (uint64_t)offset, bytes_make(data, size)))
-        return;
-    if (is_paged)
-        pending_writes_on_fill(&fs_of(req)->direct_io->pending, id_of_ino(ino), (uint64_t)offset, size);
-    if (direct_io_is_direct(file))
-        attr_barrier_note(fs_of(req)->barrier, id_of_ino(ino), INODE_DIRECT_WRITE);
-    if (is_paged && buffer_write(req, id_of_ino(ino), bytes_make(data, size), offset, file, false)) {
-        fs_reply_write(req, id_of_ino(ino), size, (uint64_t)offset + size);
-        return;
-    }
+    const struct kv_attr *cached = fs_cached_attr(fs_of(req), id, false);
+    if (!cached)
+        return SETID_UNKNOWN;
+    return cached->mode & (S_ISUID | S_ISGID) ? SETID_PRESENT : SETID_NONE;
+}
 
-    size_t skipped =
-        file->writepage ? wal_pages_capture(fs_of(req), id_of_ino(ino), (uint64_t)offset, bytes_make(data, size)) : 0;
-    if (skipped && skipped == size) {
-        kernel_reply_write(req, size);
-        return;
-    }
-
-    struct fs_call *call = fs_call(req, choose_write_finish(file), id_of_ino(ino));
-    if (!call)
-        return;
-    direct_io_record_buffered(call->fs, id_of_ino(ino), file);
-    call->offset = (uint64_t)offset;
-    call->size = size;
-    call->flags = file->flags;
-    call->is_mapped = file->writepage;
-    if (direct_io_is_direct(file) && direct_io_begin_write(call, bytes_make(data, size)) < 0) {
-        fs_resume(call, NULL, -ENOMEM);
-        return;
-    }
-
-    /* A write that must clear set-id bits is not buffered if the file is known to have some. */
-    bool checks_setid = req->drops_setid && is_direct_handle(req);
-    const struct kv_attr *cached = checks_setid ? fs_cached_attr(call->fs, call->id, false) : NULL;
-    bool has_setid = cached && cached->mode & (S_ISUID | S_ISGID);
-    if (is_direct_handle(req) && !has_setid &&
-        buffer_write(req, call->id, bytes_make(data, size), offset, file, checks_setid && !cached)) {
-        call->finish = finish_buffered_direct_write;
-        fs_resume(call, NULL, 0);
-        return;
-    }
-
-    struct kv_request request = {.op = append ? KV_OP_APPEND : KV_OP_WRITE,
-                                 .inode = kv_ref_id(id_of_ino(ino)),
+/* Sends a write that is not buffered. The call may have ended when this returns. */
+static void send_write(struct fs_call *call, const struct kernel_file *file, uint64_t offset, struct bytes data,
+                       enum setid_bits setid)
+{
+    /* An append goes to the current end of the file in the store, because other hosts may have appended since the
+     * kernel computed its offset. */
+    struct kv_request request = {.op = is_append(file) ? KV_OP_APPEND : KV_OP_WRITE,
+                                 .inode = kv_ref_id(call->id),
                                  .is_background = file->writepage,
-                                 .value = bytes_make(data + skipped, size - skipped),
-                                 .offset = append ? 0 : call->offset + skipped};
+                                 .value = data,
+                                 .offset = is_append(file) ? 0 : offset};
     writeback_add_condition(call->fs, &request);
-    if (call->fs->setid_pending_id == call->id || has_setid || (checks_setid && !cached))
-        drop_setid(req, &request, call->id);
-    else if (req->drops_setid)
+
+    /* Identifying the caller is slow, so it is done only if the file may have set-id bits. Otherwise the plain option
+     * covers bits that another mount has set meanwhile. */
+    if (call->fs->setid_pending_id == call->id || setid != SETID_NONE)
+        drop_setid(call->req, &request, call->id);
+    else if (call->req->drops_setid)
         request.options |= KV_OPT_DROP_SETID;
+
     if (file->flags & (O_SYNC | O_DSYNC)) { /* also set for a single pwritev2(2) with RWF_SYNC or RWF_DSYNC */
         request.options |= KV_OPT_DURABILITY;
         request.durability = bytes_of("synced");
     }
 
-    struct fs *fs = call->fs;
     fs_submit(call, &request);
-    if (is_paged && append)
-        paged_write_on_append(fs, id_of_ino(ino), (uint64_t)offset, size);
+}
+
+/* Starts a write whose data is in the kernel's pages already. Returns false if it has failed or has been buffered, and
+ * so needs no call. */
+static bool begin_paged_write(struct kernel_request *req, uint64_t id, struct bytes data, off_t offset,
+                              struct kernel_file *file)
+{
+    if (!paged_write_begin(req, id, (uint64_t)offset, data))
+        return false;
+    pending_writes_on_fill(&fs_of(req)->direct_io->pending, id, (uint64_t)offset, data.len);
+
+    if (!buffer_write(req, id, data, offset, file, false))
+        return true;
+    fs_reply_write(req, id, data.len, (uint64_t)offset + data.len);
+    return false;
+}
+
+/* Buffers or sends a write, and replies to it now or later. There are three kinds:
+ *
+ *   paged    a write(2) through the page cache (paged_write.h)
+ *   direct   a write(2) that bypasses the page cache, so its reply may wait for a drop of pages (direct_io.h)
+ *   mapped   the write-back of a mapping, which is never buffered
+ */
+static void write_data(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
+                       struct kernel_file *file)
+{
+    struct fs *fs = fs_of(req);
+    uint64_t id = id_of_ino(ino);
+    bool is_paged = paged_write_is_paged(file);
+    bool is_direct = direct_io_is_direct(file);
+
+    if (!is_append(file) && offset < MAX_OFFSET && size > (size_t)(MAX_OFFSET - offset))
+        size = (size_t)(MAX_OFFSET - offset); /* a short write, as in write(2) */
+    const struct bytes bytes = bytes_make(data, size);
+
+    if (is_paged && !begin_paged_write(req, id, bytes, offset, file))
+        return;
+    if (is_direct)
+        attr_barrier_note(fs->barrier, id, INODE_DIRECT_WRITE);
+
+    /* The head of SQLite's shared index is not written back, but published at the unlock (rule 2 in wal_index.h). */
+    size_t skipped = file->writepage ? wal_pages_capture(fs, id, (uint64_t)offset, bytes) : 0;
+    if (skipped && skipped == size) {
+        kernel_reply_write(req, size);
+        return;
+    }
+
+    /* A direct write needs a call even if it is buffered, because its reply may wait for the notifier. */
+    struct fs_call *call = fs_call(req, choose_write_finish(file), id);
+    if (!call)
+        return;
+    direct_io_record_buffered(fs, id, file);
+    call->offset = (uint64_t)offset;
+    call->size = size;
+    call->flags = file->flags;
+    call->is_mapped = file->writepage;
+    if (is_direct && direct_io_begin_write(call, bytes) < 0) {
+        fs_resume(call, NULL, -ENOMEM);
+        return;
+    }
+
+    /* A write that must clear set-id bits is not buffered if the file is known to have some. */
+    enum setid_bits setid = find_setid_bits(req, id);
+    bool may_buffer = is_direct_handle(req) && setid != SETID_PRESENT;
+    if (may_buffer && buffer_write(req, id, bytes, offset, file, setid == SETID_UNKNOWN)) {
+        call->finish = finish_buffered_direct_write;
+        fs_resume(call, NULL, 0);
+        return;
+    }
+
+    /* The kernel may have split a paged append, and no other client's write may come between the parts. */
+    bool is_paged_append = is_paged && is_append(file);
+    send_write(call, file, (uint64_t)offset + skipped, bytes_make(data + skipped, size - skipped), setid);
+    if (is_paged_append)
+        paged_write_on_append(fs, id, (uint64_t)offset, size);
 }
 
 /* Removes security.capability if the file has it, and then starts the write. */
 static const struct kv_request *finish_capability(struct fs_call *call, const struct kv_reply *reply)
 {
-    if (!reply->error && call->second.op == KV_OP_GETXATTR) {
-        call->second.op = KV_OP_REMOVEXATTR;
-        return &call->second;
+    if (!reply->error && call->saved_request.op == KV_OP_GETXATTR) {
+        call->saved_request.op = KV_OP_REMOVEXATTR;
+        return &call->saved_request;
     }
     /* The write then fails too, but with EIO if its caller has lost a lock. */
-    bool is_inaccessible = call->second.op == KV_OP_GETXATTR &&
+    bool is_inaccessible = call->saved_request.op == KV_OP_GETXATTR &&
                            (reply->error == -EACCES || reply->error == -ENOENT || reply->error == -ESTALE);
     if (reply->error && reply->error != -ENODATA && !is_inaccessible)
         return finish_none(call, reply);
@@ -270,9 +317,9 @@ static const struct kv_request *finish_capability(struct fs_call *call, const st
     open_files_set_no_capability(&fs->open_files, call->id,
                                  !is_inaccessible && !lacks_lease && !fs_is_overtaken(call, call->id));
     struct kernel_file file;
-    memcpy(&file, call->second_bytes.data, sizeof file);
+    memcpy(&file, call->saved_bytes.data, sizeof file);
     kernel_request_set_interrupt(call->req, NULL, NULL);
-    write_data(call->req, ino_of_id(call->id), call->second_bytes.data + sizeof file, call->size, (off_t)call->offset,
+    write_data(call->req, ino_of_id(call->id), call->saved_bytes.data + sizeof file, call->size, (off_t)call->offset,
                &file);
     return NULL;
 }
@@ -318,12 +365,12 @@ void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t
         return;
     call->offset = (uint64_t)offset;
     call->size = size;
-    call->second = (struct kv_request){
+    call->saved_request = (struct kv_request){
         .op = KV_OP_GETXATTR, .inode = kv_ref_id(call->id), .name = bytes_of("security.capability")};
-    if (buf_append(&call->second_bytes, file, sizeof *file) < 0 || buf_append(&call->second_bytes, data, size) < 0)
+    if (buf_append(&call->saved_bytes, file, sizeof *file) < 0 || buf_append(&call->saved_bytes, data, size) < 0)
         fs_resume(call, NULL, -ENOMEM);
     else
-        fs_submit(call, &call->second);
+        fs_submit(call, &call->saved_request);
 }
 
 /* For fallocate and copy_file_range the kernel does not indicate whether to clear set-id bits. If its cached mode has
@@ -399,8 +446,8 @@ static const struct kv_request *finish_notified_seek(struct fs_call *call, const
 {
     if (!call->is_aborted || reply->error != -ETIMEDOUT)
         return finish_seek(call, reply);
-    bool is_inside = call->size || call->second.offset < attr_barrier_state(call->fs->barrier, call->id)->bytes;
-    return finish_seek(call, &(struct kv_reply){.error = is_inside ? 0 : -ENXIO, .uint = call->second.offset});
+    bool is_inside = call->size || call->saved_request.offset < attr_barrier_state(call->fs->barrier, call->id)->bytes;
+    return finish_seek(call, &(struct kv_reply){.error = is_inside ? 0 : -ENXIO, .uint = call->saved_request.offset});
 }
 
 /* The store may not have the pages that a program has modified through a mapping, and the kernel does not write them
@@ -408,7 +455,7 @@ static const struct kv_request *finish_notified_seek(struct fs_call *call, const
 static const struct kv_request *finish_seek_data(struct fs_call *call, const struct kv_reply *reply)
 {
     struct notifier *notifier = call->fs->notifier;
-    uint64_t offset = call->second.offset, skipped = reply->error ? 0 : reply->uint - offset;
+    uint64_t offset = call->saved_request.offset, skipped = reply->error ? 0 : reply->uint - offset;
     bool skips = reply->error ? reply->error == -ENXIO : skipped > 0;
     if (!skips || !notifier || !notifier_range(notifier, call->id, offset, skipped))
         return finish_seek(call, reply);
@@ -463,10 +510,11 @@ void op_lseek(struct kernel_request *req, uint64_t ino, off_t offset, int whence
     struct fs_call *call = fs_call(req, whence == SEEK_HOLE ? finish_seek : finish_seek_data, id_of_ino(ino));
     if (!call)
         return;
-    call->second = (struct kv_request){.op = KV_OP_SEEK, .inode = kv_ref_id(call->id), .offset = (uint64_t)offset};
+    call->saved_request =
+        (struct kv_request){.op = KV_OP_SEEK, .inode = kv_ref_id(call->id), .offset = (uint64_t)offset};
     if (whence == SEEK_HOLE)
-        call->second.options = KV_OPT_HOLE;
-    fs_submit(call, &call->second);
+        call->saved_request.options = KV_OPT_HOLE;
+    fs_submit(call, &call->saved_request);
 }
 
 static const struct kv_request *finish_copy(struct fs_call *call, const struct kv_reply *reply)

@@ -43,7 +43,7 @@ static void add_range(struct kv_request *request, const struct flock *lock)
 static void fail_lock(struct fs_call *call, int rc)
 {
     struct lock_release *release = call->fs->lock_release;
-    const struct kv_request *request = &call->second;
+    const struct kv_request *request = &call->saved_request;
     bool is_flock = !(request->options & KV_OPT_OFFSET);
     if (is_flock) {
         struct kv_request unlock = lock_release_make_unlock(request);
@@ -61,12 +61,12 @@ static void fail_lock(struct fs_call *call, int rc)
 static const struct kv_request *accept_grant(struct fs_call *call, const struct kv_attr *attr)
 {
     struct lock_release *release = call->fs->lock_release;
-    int rc = lock_release_add_owner(release, call->req->fh, &call->second);
+    int rc = lock_release_add_owner(release, call->req->fh, &call->saved_request);
     if (rc < 0) {
         fail_lock(call, rc);
         return NULL;
     }
-    const struct kv_request unlock = lock_release_make_unlock(&call->second);
+    const struct kv_request unlock = lock_release_make_unlock(&call->saved_request);
     call->wal.had_lock = held_locks_needs_unlock(&release->held, &unlock);
     lock_calls_record_grant(&release->lock_calls, &call->lock, &release->held);
 
@@ -86,22 +86,22 @@ static const struct kv_request *accept_grant(struct fs_call *call, const struct 
  * unknown. The request succeeds instead, as it would have without the restart. */
 static bool has_inherited_grant(const struct fs_call *call)
 {
-    return call->req->is_repeated && call->second.options & KV_OPT_OFFSET && !call->lock.is_superseded &&
-           held_locks_covers(&call->fs->lock_release->held, &call->second);
+    return call->req->is_repeated && call->saved_request.options & KV_OPT_OFFSET && !call->lock.is_superseded &&
+           held_locks_covers(&call->fs->lock_release->held, &call->saved_request);
 }
 
 /* Returns the lock request to send. An ordinary signal must not skip the refresh that follows an inherited grant. */
 static const struct kv_request *prepare_attempt(struct fs_call *call)
 {
-    call->waits = call->second.options & KV_OPT_WAIT && !has_inherited_grant(call);
-    return &call->second;
+    call->waits = call->saved_request.options & KV_OPT_WAIT && !has_inherited_grant(call);
+    return &call->saved_request;
 }
 
 /* `attr` is NULL unless the file has been fetched since the grant. */
 static const struct kv_request *complete_lock(struct fs_call *call, int rc, const struct kv_attr *attr)
 {
     struct lock_release *release = call->fs->lock_release;
-    const struct kv_request *request = &call->second, *next = NULL;
+    const struct kv_request *request = &call->saved_request, *next = NULL;
 
     /* only an unlock or a close clears the loss */
     if (held_locks_has_lost(&release->held, call->id, request->owner)) {
@@ -157,7 +157,7 @@ static void note_gap(void *has_gap, const struct kv_request *part, bool is_held)
 static bool is_conversion(const struct fs_call *call)
 {
     bool has_gap = call->req->is_repeated; /* the recorded lock may be from this very request */
-    held_locks_split(&call->fs->lock_release->held, &call->second, note_gap, &has_gap);
+    held_locks_split(&call->fs->lock_release->held, &call->saved_request, note_gap, &has_gap);
     return !has_gap;
 }
 
@@ -170,7 +170,7 @@ static const struct kv_request *finish_lock(struct fs_call *call, const struct k
         return prepare_attempt(call);
     if (error)
         return complete_lock(call, error, NULL);
-    lock_calls_record_downgrade(&fs->lock_release->lock_calls, &call->second, &fs->lock_release->held);
+    lock_calls_record_downgrade(&fs->lock_release->lock_calls, &call->saved_request, &fs->lock_release->held);
     bool is_current = !fs->recalls || inode_refresh_is_current(fs, call->id);
     if (is_current || is_conversion(call))
         return complete_lock(call, 0, NULL);
@@ -190,11 +190,11 @@ static void reply_to(struct kernel_request *req, const struct kv_request *reques
 static const struct kv_request *finish_unlock(struct fs_call *call, const struct kv_reply *reply)
 {
     if (call->is_aborted || reply->error == -ETIMEDOUT)
-        lock_release_unlock(call->fs->lock_release, &call->second);
+        lock_release_unlock(call->fs->lock_release, &call->saved_request);
     /* the lock ended with the file or the permission */
     bool has_ended = reply->error == -ESTALE || reply->error == -EACCES;
     int error = reply->error && !has_ended ? reply->error : writeback_report_error(call->fs, call->id);
-    reply_to(call->req, &call->second, error ? fs_errno(call, error) : 0);
+    reply_to(call->req, &call->saved_request, error ? fs_errno(call, error) : 0);
     return NULL;
 }
 
@@ -209,8 +209,8 @@ static void lock(struct kernel_request *req, const struct kv_request *request, b
     struct fs_call *call = fs_call(req, finish_lock, request->inode.id);
     if (!call)
         return;
-    call->second = *request;
-    call->second.options |= waits ? KV_OPT_WAIT : 0;
+    call->saved_request = *request;
+    call->saved_request.options |= waits ? KV_OPT_WAIT : 0;
     mapped_files_begin_lock(call);
     lock_release_begin_call(call->fs->lock_release, call->id, &call->lock);
     fs_submit(call, prepare_attempt(call));
@@ -220,7 +220,7 @@ static void lock(struct kernel_request *req, const struct kv_request *request, b
 static const struct kv_request *start_unlock(struct fs_call *call, const struct kv_reply *reply)
 {
     struct lock_release *release = call->fs->lock_release;
-    const struct kv_request *request = &call->second;
+    const struct kv_request *request = &call->saved_request;
     (void)reply;
     bool is_stale = held_locks_has_stale_mapping(&release->held, call->id) &&
                     held_locks_has_lost(&release->held, call->id, request->owner);
@@ -235,7 +235,7 @@ static const struct kv_request *start_unlock(struct fs_call *call, const struct 
 static bool await_discard(struct fs_call *call)
 {
     struct fs *fs = call->fs;
-    if (!held_locks_has_lost(&fs->lock_release->held, call->id, call->second.owner) ||
+    if (!held_locks_has_lost(&fs->lock_release->held, call->id, call->saved_request.owner) ||
         !notifier_inode(fs->notifier, call->id, true))
         return false;
     call->finish = start_unlock;
@@ -250,8 +250,8 @@ static const struct kv_request *finish_writeback(struct fs_call *call, const str
     if (reply->error == -ECANCELED)
         return finish_none(call, reply);
     if (reply->error) {
-        lock_release_end_lock(call->fs->lock_release, &call->second);
-        reply_to(call->req, &call->second, fs_errno(call, reply->error));
+        lock_release_end_lock(call->fs->lock_release, &call->saved_request);
+        reply_to(call->req, &call->saved_request, fs_errno(call, reply->error));
         return NULL;
     }
     return await_discard(call) ? NULL : start_unlock(call, reply);
@@ -262,7 +262,7 @@ static void unlock(struct kernel_request *req, const struct kv_request *request)
     struct fs_call *call = fs_call(req, finish_writeback, request->inode.id);
     if (!call)
         return;
-    call->second = *request;
+    call->saved_request = *request;
     int error;
     if (writeback_await_unlock(call, &error))
         fs_allow_interrupt(call);
@@ -280,13 +280,13 @@ static void dispatch(struct kernel_request *req, const struct kv_request *reques
         lock(req, request, waits);
 }
 
-/* Dispatches call->second in a new call. */
+/* Dispatches call->saved_request in a new call. */
 static const struct kv_request *finish_release(struct fs_call *call, const struct kv_reply *reply)
 {
     if (call->fs->conn->state != KERNEL_CONN_READY)
         return finish_none(call, reply);
     kernel_request_set_interrupt(call->req, NULL, NULL);
-    dispatch(call->req, &call->second, call->flags);
+    dispatch(call->req, &call->saved_request, call->flags);
     return NULL;
 }
 
@@ -305,14 +305,14 @@ static void defer_unlock(struct fs *fs, const struct kv_request *unlock)
 
 static const struct kv_request *finish_mappings(struct fs_call *call, const struct kv_reply *reply)
 {
-    if (reply->error && call->second.op == KV_OP_UNLOCK)
-        defer_unlock(call->fs, &call->second);
+    if (reply->error && call->saved_request.op == KV_OP_UNLOCK)
+        defer_unlock(call->fs, &call->saved_request);
     if (reply->error || call->fs->conn->state != KERNEL_CONN_READY) {
-        reply_to(call->req, &call->second, reply->error ? fs_errno(call, reply->error) : 0);
+        reply_to(call->req, &call->saved_request, reply->error ? fs_errno(call, reply->error) : 0);
         return NULL;
     }
     kernel_request_set_interrupt(call->req, NULL, NULL);
-    release_and_dispatch(call->req, &call->second, call->flags);
+    release_and_dispatch(call->req, &call->saved_request, call->flags);
     return NULL;
 }
 
@@ -354,7 +354,7 @@ static void drop_and_dispatch(struct kernel_request *req, const struct kv_reques
     struct fs_call *call = fs_call(req, finish_mappings, 0);
     if (!call)
         return;
-    call->second = *request;
+    call->saved_request = *request;
     call->flags = waits;
     fs_await_kernel(call, false);
     fs_allow_interrupt(call);
@@ -480,8 +480,8 @@ static const struct kv_request *finish_getlk(struct fs_call *call, const struct 
     struct flock found = {.l_type = F_UNLCK, .l_whence = SEEK_SET};
     if (reply->error)
         return finish_none(call, reply);
-    if (reply->count && lock_release_should_retry(call->fs->lock_release, call->req, &call->second, &call->lock))
-        return &call->second;
+    if (reply->count && lock_release_should_retry(call->fs->lock_release, call->req, &call->saved_request, &call->lock))
+        return &call->saved_request;
     for (size_t i = 0; i < reply->count; i++) {
         const struct kv_field *field = &reply->fields[i];
         if (strcmp(field->name, "mode") == 0)
@@ -510,7 +510,7 @@ void op_getlk(struct kernel_request *req, uint64_t ino, struct kernel_file *file
     struct fs_call *call = fs_call(req, finish_getlk, id_of_ino(ino));
     if (!call)
         return;
-    call->second = request;
+    call->saved_request = request;
     lock_release_begin_call(call->fs->lock_release, call->id, &call->lock);
-    fs_submit(call, &call->second);
+    fs_submit(call, &call->saved_request);
 }

@@ -255,9 +255,9 @@ static const struct kv_request *request_data(struct fs_call *call)
     call->finish = wal_pages_begin_read(call) ? finish_index_read : finish_read;
     record_read(call->req, call->id, call->offset, call->size);
     pending_writes_on_fill(&call->fs->direct_io->pending, call->id, call->offset, call->size);
-    call->second = (struct kv_request){
+    call->saved_request = (struct kv_request){
         .op = KV_OP_READ, .inode = kv_ref_id(call->id), .offset = call->offset, .length = call->size};
-    return &call->second;
+    return &call->saved_request;
 }
 
 static const struct kv_request *finish_stat(struct fs_call *call, const struct kv_reply *reply)
@@ -273,8 +273,8 @@ static const struct kv_request *finish_stat(struct fs_call *call, const struct k
 static const struct kv_request *request_attr(struct fs_call *call)
 {
     call->finish = finish_stat;
-    call->second = (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(call->id)};
-    return &call->second;
+    call->saved_request = (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(call->id)};
+    return &call->saved_request;
 }
 
 static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size, uint64_t retry_end_ms)

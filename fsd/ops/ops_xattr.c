@@ -197,9 +197,9 @@ static void run_acl(struct kernel_request *req, fs_finish *finish, const struct 
         buf_close(&value);
         return;
     }
-    call->second_bytes = value;
-    call->second = *request;
-    call->second.value = buf_bytes(&value);
+    call->saved_bytes = value;
+    call->saved_request = *request;
+    call->saved_request.value = buf_bytes(&value);
     fs_submit(call, caller_add_conditions(call));
 }
 

@@ -2,11 +2,13 @@
 
 #include "fsd/fuse/abi.h"
 
+#include <stdckdint.h>
+
 /* Clamps a time before 1677 or after 2262 to the nearest representable one, as other file systems do (utimensat(2)). */
 static int64_t to_ns(struct timespec time)
 {
     int64_t ns;
-    if (__builtin_mul_overflow((int64_t)time.tv_sec, 1000000000, &ns) || __builtin_add_overflow(ns, time.tv_nsec, &ns))
+    if (ckd_mul(&ns, (int64_t)time.tv_sec, 1000000000) || ckd_add(&ns, ns, time.tv_nsec))
         return time.tv_sec < 0 ? INT64_MIN : INT64_MAX;
     return ns;
 }

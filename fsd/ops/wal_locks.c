@@ -43,7 +43,7 @@ struct kv_request wal_step_make_write(uint64_t id, struct wal_write write)
 
 int wal_step_keep_head(struct fs_call *call, const struct kv_reply *reply)
 {
-    return reply->error ? reply->error : kept_reads_gather(&call->second_bytes, reply);
+    return reply->error ? reply->error : kept_reads_gather(&call->saved_bytes, reply);
 }
 
 /* Returns the next of the file's handles in the write buffer, or NULL. *at starts at the first writer. */

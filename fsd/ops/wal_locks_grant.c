@@ -12,7 +12,7 @@
 
 static unsigned granted_of(const struct fs_call *call, const struct open_inode *index)
 {
-    return wal_step_is_exclusive(&call->second) ? wal_files_overlap(index, &call->second) : 0;
+    return wal_step_is_exclusive(&call->saved_request) ? wal_files_overlap(index, &call->saved_request) : 0;
 }
 
 /* The request may have waited for the end of a grace period, while the owner's unlock has not. An owner with a lost
@@ -20,8 +20,8 @@ static unsigned granted_of(const struct fs_call *call, const struct open_inode *
 static const struct kv_request *finish_downgrade(struct fs_call *call, const struct kv_reply *reply)
 {
     struct lock_release *release = call->fs->lock_release;
-    if (!reply->error && !held_locks_has_lost(&release->held, call->second.inode.id, call->second.owner))
-        lock_release_unlock_gaps(release, &call->second);
+    if (!reply->error && !held_locks_has_lost(&release->held, call->saved_request.inode.id, call->saved_request.owner))
+        lock_release_unlock_gaps(release, &call->saved_request);
     return NULL;
 }
 
@@ -39,7 +39,7 @@ static void downgrade_database(struct fs *fs, const struct kv_request *granted)
         return; /* the lock stays exclusive until the file is closed */
 
     call->is_direct = call->call.no_deadline = true;
-    call->second = shared;
+    call->saved_request = shared;
     wal_locks_skip_release(fs, &shared);
     held_locks_record(held, &shared);
     fs_submit_buffered(call, &shared);
@@ -47,9 +47,9 @@ static void downgrade_database(struct fs *fs, const struct kv_request *granted)
 
 static const struct kv_request *fail_grant(struct fs_call *call, int error)
 {
-    const struct kv_request unlock = lock_release_make_unlock(&call->second);
+    const struct kv_request unlock = lock_release_make_unlock(&call->saved_request);
     if (call->wal.had_lock && !wal_files_locks_of(&unlock))
-        downgrade_database(call->fs, &call->second);
+        downgrade_database(call->fs, &call->saved_request);
     else
         lock_release_end_lock(call->fs->lock_release, &unlock);
     kernel_reply_error(call->req, fs_errno(call, error));
@@ -94,14 +94,14 @@ static const struct kv_request *finish_flag(struct fs_call *call, const struct k
     if (reply->error || !index)
         return fail_grant(call, reply->error ? reply->error : -ENOLCK);
 
-    wal_index_begin_write(&index->wal.state, granted_of(call, index), call->second_bytes.data);
+    wal_index_begin_write(&index->wal.state, granted_of(call, index), call->saved_bytes.data);
     return end_grant(call, index);
 }
 
 static const struct kv_request *request_flag(struct fs_call *call)
 {
-    unsigned granted = wal_files_is_on_database(&call->second) ? WAL_DATABASE : WAL_WRITE;
-    const struct wal_write flag = wal_index_make_flag(granted, call->second_bytes.data);
+    unsigned granted = wal_files_is_on_database(&call->saved_request) ? WAL_DATABASE : WAL_WRITE;
+    const struct wal_write flag = wal_index_make_flag(granted, call->saved_bytes.data);
     return wal_step_request(call, finish_flag, wal_step_make_write(call->id, flag));
 }
 
@@ -116,11 +116,11 @@ static const struct kv_request *finish_flag_check(struct fs_call *call, const st
     int rc = wal_step_keep_head(call, reply);
     if (rc < 0)
         return fail_grant(call, rc);
-    if (call->second_bytes.len < WAL_HEAD_BYTES)
+    if (call->saved_bytes.len < WAL_HEAD_BYTES)
         return fail_unusable_index(call, "another program has truncated it; open the database again");
 
     /* The first write of the magic has failed, or its daemon has crashed. */
-    if (!wal_index_has_magic(buf_bytes(&call->second_bytes)))
+    if (!wal_index_has_magic(buf_bytes(&call->saved_bytes)))
         return wal_step_request(call, finish_late_magic, wal_step_make_write(call->id, wal_index_make_magic()));
     return request_flag(call);
 }
@@ -130,7 +130,7 @@ static const struct kv_request *continue_shared_grant(struct fs_call *call, stru
     struct fs *fs = call->fs;
     call->id = index->id;
     /* The last close would take the index for current, and delete a WAL that has other hosts' commits. */
-    if (call->second.inode.id != index->id && locks_has(&fs->lock_release->held.lost, index->id))
+    if (call->saved_request.inode.id != index->id && locks_has(&fs->lock_release->held.lost, index->id))
         return fail_grant(call, -ENOLCK);
 
     unsigned granted = granted_of(call, index);
@@ -158,7 +158,7 @@ static const struct kv_request *finish_refresh(struct fs_call *call, const struc
 /* Ends the grant as for any other file. The attributes from before the steps may be outdated. */
 static const struct kv_request *end_plain_grant(struct fs_call *call)
 {
-    call->id = call->second.inode.id;
+    call->id = call->saved_request.inode.id;
     if (!call->wal.needs_refresh)
         return finish_none(call, &(struct kv_reply){0});
     return wal_step_request(call, finish_refresh, (struct kv_request){.op = KV_OP_STAT});
@@ -181,7 +181,7 @@ static const struct kv_request *finish_unused_head(struct fs_call *call, const s
     int rc = wal_step_keep_head(call, reply);
     if (rc < 0 && !means_no_index(rc))
         return fail_grant(call, rc);
-    if (rc < 0 || !wal_index_has_magic(buf_bytes(&call->second_bytes)))
+    if (rc < 0 || !wal_index_has_magic(buf_bytes(&call->saved_bytes)))
         return end_plain_grant(call);
     return wal_step_request(call, finish_unused_invalidation,
                             wal_step_make_write(call->id, wal_index_make_invalidation()));
@@ -203,11 +203,11 @@ static const struct kv_request *finish_unused_lookup(struct fs_call *call, const
  * is no index, and the mount's cache knows that. */
 static const struct kv_request *request_unused_index(struct fs_call *call)
 {
-    uint64_t dir = wal_files_name_index(call->fs->lock_release, call->id, &call->second_bytes);
+    uint64_t dir = wal_files_name_index(call->fs->lock_release, call->id, &call->saved_bytes);
     if (!dir)
         return NULL;
     call->finish = finish_unused_lookup;
-    call->lock.stat = (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_name(dir, buf_bytes(&call->second_bytes))};
+    call->lock.stat = (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_name(dir, buf_bytes(&call->saved_bytes))};
     return &call->lock.stat;
 }
 
@@ -218,7 +218,7 @@ static const struct kv_request *finish_join(struct fs_call *call, const struct k
     int rc = wal_step_keep_head(call, reply);
     if (rc < 0)
         return fail_grant(call, rc);
-    if (!wal_index_has_magic(buf_bytes(&call->second_bytes)))
+    if (!wal_index_has_magic(buf_bytes(&call->saved_bytes)))
         return end_plain_grant(call);
 
     if (!index->wal.database_id)
@@ -237,7 +237,7 @@ static struct open_inode *pair_anew(struct fs_call *call)
     struct fs *fs = call->fs;
     struct open_inode *index = open_files_find_inode(&fs->open_files, call->id);
     bool was_paired = index->wal.database_id;
-    if (!wal_files_has_other_user(fs->lock_release, &call->second))
+    if (!wal_files_has_other_user(fs->lock_release, &call->saved_request))
         index->wal = (struct open_wal){.index_id = index->wal.index_id};
     if (wal_files_pair(fs->lock_release, index) || was_paired)
         wal_files_record(&fs->open_files, index);
@@ -248,7 +248,7 @@ static struct open_inode *pair_anew(struct fs_call *call)
 static bool join(struct fs_call *call)
 {
     const struct open_inode *index = pair_anew(call);
-    if (wal_step_is_exclusive(&call->second) || !(call->second.options & KV_OPT_SHARES_INDEX))
+    if (wal_step_is_exclusive(&call->saved_request) || !(call->saved_request.options & KV_OPT_SHARES_INDEX))
         return false;
     return !index->wal.is_shared && attr_barrier_state(call->fs->barrier, call->id)->bytes >= WAL_HEAD_BYTES;
 }
@@ -256,7 +256,7 @@ static bool join(struct fs_call *call)
 bool wal_locks_continue_grant(struct fs_call *call, const struct kv_request **ret_next)
 {
     const struct lock_release *release = call->fs->lock_release;
-    const struct kv_request *lock = &call->second;
+    const struct kv_request *lock = &call->saved_request;
     unsigned locks = wal_files_locks_of(lock);
     if (locks == WAL_IN_USE && join(call)) {
         *ret_next = wal_step_request_head(call, finish_join);

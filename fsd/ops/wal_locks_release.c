@@ -43,7 +43,7 @@ void wal_locks_skip_release(struct fs *fs, const struct kv_request *request)
 static const struct kv_request *end_release(struct fs_call *call, int error)
 {
     if (error)
-        wal_locks_skip_release(call->fs, &call->second);
+        wal_locks_skip_release(call->fs, &call->saved_request);
     if (error && !call->is_aborted && call->fs->conn->state == KERNEL_CONN_READY)
         (void)mapped_files_on_failed_write(call->fs, call->id, 0, WAL_HEAD_BYTES, error);
     return call->saved_finish(call, &(struct kv_reply){0});
@@ -59,7 +59,7 @@ static const struct kv_request *publish_next(struct fs_call *call, const struct 
     if (reply->error || !index)
         return end_release(call, reply->error);
 
-    const struct wal_write write = wal_index_next_write(&index->wal.state, due, call->offset, call->second_bytes.data);
+    const struct wal_write write = wal_index_next_write(&index->wal.state, due, call->offset, call->saved_bytes.data);
     call->offset = write.offset + write.data.len;
     if (write.data.len)
         return wal_step_request(call, publish_next, wal_step_make_write(call->id, write));
@@ -87,19 +87,19 @@ static const struct kv_request *start_publication(struct fs_call *call, const st
     if (reply->error || !index)
         return end_release(call, reply->error);
 
-    unsigned ended = wal_files_ended(release, index, &call->second);
+    unsigned ended = wal_files_ended(release, index, &call->saved_request);
     call->wal.due = wal_index_begin_release(&index->wal.state, wal_files_held(release, index), ended);
     call->offset = 0;
-    if (wal_files_has_lost_writer(release, index, &call->second))
+    if (wal_files_has_lost_writer(release, index, &call->saved_request))
         wal_locks_invalidate(call->fs, index->id);
 
     if (!has_missing_data(call->fs, index, call->wal.due)) {
-        int rc = buf_reserve(&call->second_bytes, WAL_HEAD_BYTES);
+        int rc = buf_reserve(&call->saved_bytes, WAL_HEAD_BYTES);
         return rc < 0 ? end_release(call, rc) : publish_next(call, reply);
     }
 
     /* A passive checkpoint ends here, and merely has no effect. Any other kind would go on to truncate the WAL. */
-    const struct kv_request whole = lock_release_make_posix_unlock(index->id, call->second.owner);
+    const struct kv_request whole = lock_release_make_posix_unlock(index->id, call->saved_request.owner);
     bool is_passive = call->wal.due == WAL_READER_0 && !(wal_files_ended(release, index, &whole) & WAL_WRITE);
     return end_release(call, is_passive ? 0 : -EIO);
 }
@@ -115,7 +115,7 @@ static const struct kv_request *finish_magic(struct fs_call *call, const struct 
 static const struct kv_request *finish_version_check(struct fs_call *call, const struct kv_reply *reply)
 {
     struct open_inode *index = open_files_find_inode(&call->fs->open_files, call->id);
-    if (wal_step_keep_head(call, reply) < 0 || !wal_index_has_known_version(buf_bytes(&call->second_bytes)))
+    if (wal_step_keep_head(call, reply) < 0 || !wal_index_has_known_version(buf_bytes(&call->saved_bytes)))
         return end_release(call, 0);
 
     index->wal.is_shared = true;
@@ -179,7 +179,7 @@ bool wal_locks_start_release(struct kernel_request *req, const struct kv_request
     struct fs_call *call = fs_call(req, index->wal.is_shared ? start_publication : start_sharing, index->id);
     if (!call)
         return true;
-    call->second = *request;
+    call->saved_request = *request;
     call->flags = waits;
     call->saved_finish = resume;
 

@@ -89,22 +89,34 @@ static void record(struct fs *fs, uint64_t id, const struct kv_reply *reply, boo
     opened->is_watched |= may_be_watched(reply, id);
 }
 
+/* Returns whether the call has created or modified its file. A buffered change has no FUSE request. */
+static bool is_file_write(const struct fs_call *call)
+{
+    if (!call->req)
+        return call->sent.is_write;
+
+    uint32_t opcode = call->req->opcode;
+    return opcode == FUSE_WRITE || opcode == FUSE_SETATTR || opcode == FUSE_FALLOCATE ||
+           opcode == FUSE_COPY_FILE_RANGE || opcode == FUSE_CREATE;
+}
+
 void close_report_on_reply(const struct fs_call *call, const struct kv_reply *reply)
 {
     struct fs *fs = call->fs;
     const struct open_file *file;
     if (reply->error || reply == &fs->cached_reply || LIST_EMPTY(&fs->open_files.writers))
         return;
+
     uint32_t opcode = call->req ? call->req->opcode : 0;
-    bool is_written = call->req ? opcode == FUSE_WRITE || opcode == FUSE_SETATTR || opcode == FUSE_FALLOCATE ||
-                                      opcode == FUSE_COPY_FILE_RANGE || opcode == FUSE_CREATE
-                                : call->sent.is_write;
     if (opcode != FUSE_RENAME && opcode != FUSE_RENAME2) {
-        record(fs, reply->kind == KV_REPLY_ATTR ? reply->attr.id : call->id, reply, is_written);
+        record(fs, reply->kind == KV_REPLY_ATTR ? reply->attr.id : call->id, reply, is_file_write(call));
         return;
     }
+
+    /* A rename writes no file, but may move an open one into a watched directory. An exchange moves two. */
     record(fs, call->dentry.id, reply, false);
     record(fs, call->target.id, reply, false);
+
     /* The mount does not know which files are below a directory, or which inode an embedded store has moved. */
     if (may_move_watched_dir(fs, reply) || (!fs->backend->shared && reply->has_post_op))
         LIST_FOREACH(file, &fs->open_files.writers, writer_link)

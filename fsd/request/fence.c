@@ -89,20 +89,28 @@ const struct kv_reply *fence_prepare(struct fs_call *call, const struct kv_reque
     static const struct kv_reply lost = {.error = KV_LOCKLOST}, no_memory = {.error = -ENOMEM};
     struct fence_call *fence = &call->fence;
     struct lock_release *release = call->fs->lock_release;
-    bool is_retry = fence->id;
+    bool is_retry = fence->id; /* fence_retry has kept it */
     uint64_t id = release && call->req ? file_of(call, request) : 0;
+
+    /* The loss of a lock on another file can delay or fail this request too. A buffered change is only delayed here. */
     int rc = holder_fence_prepare(call, request);
     fence->id = 0;
     if (rc < 0)
         return rc == KV_LOCKLOST ? &lost : &no_memory;
+
     if (!id)
         return NULL;
     if (is_fenced(call, request, id))
         return &lost;
+
+    /* The store releases the old lock of a conversion before it replies, so the records cannot wait for the reply. */
     if (request->op == KV_OP_LOCK) {
         held_locks_record_conversion(&release->held, request);
-        lock_calls_add(&release->lock_calls, &call->lock, &call->second);
+        lock_calls_add(&release->lock_calls, &call->lock, &call->saved_request);
     }
+
+    /* The mount may not have noticed a loss yet, so the store checks that the session still has a lock on the file. A
+     * rejected request is sent again, and needs a copy because the FUSE message is gone by then. */
     if (!locks_has(&release->held.locks, id))
         return NULL;
     if (!is_retry) {

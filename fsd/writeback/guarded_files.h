@@ -1,4 +1,5 @@
-/* Selects the other files whose buffered changes a request waits for, and finds their errors.
+/* Selects the other files whose buffered changes a request waits for, and finds their errors. guard_rules.h has the
+ * decisions, and this module applies them to the write buffer.
  *
  * An exclusive lock often guards other files than its own. So its release or downgrade waits for the earlier changes of
  * all files. Later changes have higher numbers, and cannot prolong the wait. The close of a mapped file counts too,
@@ -16,12 +17,7 @@
 #define KV_FSD_WRITEBACK_GUARDED_FILES_H
 
 #include "fsd/state/fs.h"
-
-/* A zeroed struct selects no file. */
-struct guarded_files {
-    bool is_all;
-    uint64_t dirs[2]; /* the files below these directories; an exchange has two */
-};
+#include "fsd/writeback/guard_rules.h"
 
 /* Makes the changes due that the request guards, and returns their files. `call` is NULL for an unlock without a
  * caller. Call this before the request is recorded in the mount's locks. */
@@ -31,8 +27,8 @@ bool guarded_files_are_flushed(const struct fs *fs, const struct guarded_files *
 
 /* Returns the error of an open file below a directory that the call renames, or 0. The file keeps its error. */
 int guarded_files_rename_error(const struct fs_call *call);
-/* Returns whether the unlock call->second ends an exclusive lock whose holder has lost a change of another open file.
- * Each handle's error counts once. Call this before the unlock is recorded. */
+/* Returns whether the unlock call->saved_request ends an exclusive lock whose holder has lost a change of another open
+ * file. Each handle's error counts once. Call this before the unlock is recorded. */
 bool guarded_files_take_unlock_error(const struct fs_call *call);
 
 #endif

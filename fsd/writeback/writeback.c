@@ -10,6 +10,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/client/client.h"
+#include "kvcore/rpc/request_strings.h"
 
 #include <fcntl.h>
 #include <inttypes.h>
@@ -290,18 +291,25 @@ bool writeback_add(struct kernel_request *req, const struct kv_request *request,
     struct writeback *writeback = fs->writeback;
     uint64_t id = request->inode.id;
     uint32_t thread = (uint32_t)req->caller.pid;
+
+    /* The program takes a buffered change for a success. So a change that is likely to fail is not buffered, and its
+     * own call returns the error. */
     if (!writeback || !may_buffer(writeback, id) || holder_fence_rejects(fs, thread, id))
         return false;
-    bool truncates = request->options & KV_OPT_SIZE;
     if (write_error(writeback, request))
         return false; /* writeback_delay rejects it */
+
     /* The setattr for O_TRUNC does not name the open file. */
+    bool truncates = request->options & KV_OPT_SIZE;
     struct write_buffer_handle *handle =
         truncates && !fh ? write_buffer_find_handle(&writeback->buffer, id, thread) : handle_of(fh);
     if (handle && handle->error)
         return false; /* as in NFS, so that a program notices a lasting failure before it closes the file */
+
     if (!has_space(writeback, request) || !add_change(writeback, request))
         return false;
+
+    /* A truncation is held for the write that usually follows. The close of its handle sends it otherwise. */
     if (handle) {
         handle->has_truncated = truncates;
         handle->truncator = thread;
@@ -342,18 +350,13 @@ static struct writeback_waiter *add_waiter(struct writeback *writeback, const st
                                            const struct kv_request *request)
 {
     struct kv_request copy = request ? *request : (struct kv_request){0};
-    struct bytes *parts[] = {&copy.inode.name, &copy.target.name, &copy.name, &copy.value, &copy.groups};
-    size_t count = sizeof parts / sizeof parts[0], len = 0;
-    for (size_t i = 0; i < count; i++)
-        len += parts[i]->len;
-    struct writeback_waiter *waiter = malloc(sizeof *waiter + len);
+    struct writeback_waiter *waiter = malloc(sizeof *waiter + kv_request_string_bytes(&copy));
     if (!waiter)
         return NULL;
     *waiter =
         (struct writeback_waiter){.scope = *scope, .number = writeback->buffer.last_number, .has_request = request};
-    for (size_t i = 0, at = 0; i < count; at += parts[i++]->len)
-        if (parts[i]->len)
-            parts[i]->data = memcpy(waiter->bytes + at, parts[i]->data, parts[i]->len);
+    char *at = waiter->bytes;
+    kv_request_copy_strings(&copy, &at);
     waiter->request = copy;
     waiter->changes_locks = request && (copy.op == KV_OP_LOCK || copy.op == KV_OP_UNLOCK);
     TAILQ_INSERT_TAIL(&writeback->waiters, waiter, link);
@@ -387,34 +390,52 @@ static bool take_loss(const struct fs_call *call, uint64_t id)
     return write_buffer_check_loss(&call->fs->writeback->buffer, id) || fails;
 }
 
-/* Returns the error with which a request fails because of an earlier change, or 0. A file whose changes have failed
- * must not get a new name unnoticed. The kernel would retry a rename or link after ESTALE. */
-static int take_request_error(struct fs_call *call, const struct kv_request *request)
+/* Returns the error with which a rename or link fails, or 0. A file whose changes have failed must not get a new name
+ * unnoticed. */
+static int take_naming_error(struct fs_call *call, const struct kv_request *request)
 {
     struct write_buffer *buffer = &call->fs->writeback->buffer;
     uint64_t *ids = call->dependent_ids;
-    ids[0] = written_id(request);
-    /* The kernel would discard a rejected page, and skip the FSYNC that reports and clears a loss. */
-    if (call->is_mapped)
-        return write_buffer_write_error(buffer, call->id, false);
-    if (ids[0] && take_loss(call, ids[0]))
-        return -EIO;
-    bool may_pad = (request->op == KV_OP_COPY && request->target_offset) ||
-                   (request->op == KV_OP_FALLOCATE && !(request->options & (KV_OPT_KEEP_SIZE | KV_OPT_HOLE)));
-    if (may_pad && write_buffer_may_be_short(buffer, ids[0]))
-        return -EOPNOTSUPP; /* these cannot be conditional; the kernel or the C library falls back to writes */
-    if (request->op != KV_OP_RENAME && request->op != KV_OP_LINK)
-        return write_error(call->fs->writeback, request);
     ids[0] = request->op == KV_OP_RENAME ? call->dentry.id : request->inode.id;
     ids[1] = request->options & KV_OPT_EXCHANGE ? call->target.id : 0;
+
+    /* The rename of a directory also gives new paths to the files below it. */
     int error = write_buffer_take_error(buffer, ids[0]);
     if (!error)
         error = write_buffer_take_error(buffer, ids[1]);
     if (!error && request->op == KV_OP_RENAME && call->fs->buffers_writes)
         error = guarded_files_rename_error(call);
+
     write_buffer_record_if_failed(buffer, ids[0]); /* after a crash, the request fails too */
     write_buffer_record_if_failed(buffer, ids[1]);
+
+    /* After ESTALE, the kernel would repeat the call, which would find no error any more. */
     return error == -ESTALE ? -EIO : error;
+}
+
+/* Returns the error with which a request fails because of an earlier change, or 0. Sets call->dependent_ids. */
+static int take_request_error(struct fs_call *call, const struct kv_request *request)
+{
+    struct write_buffer *buffer = &call->fs->writeback->buffer;
+    uint64_t id = written_id(request);
+    call->dependent_ids[0] = id;
+
+    /* A loss fails the next write, but not the write-back of a mapping. The kernel would discard a rejected page, and
+     * skip the FSYNC that reports and clears the loss. */
+    if (call->is_mapped)
+        return write_buffer_write_error(buffer, call->id, false);
+    if (id && take_loss(call, id))
+        return -EIO;
+
+    /* Extending a file that has lost its end would replace the lost data with null bytes. */
+    bool copies_to_offset = request->op == KV_OP_COPY && request->target_offset;
+    bool may_extend = request->op == KV_OP_FALLOCATE && !(request->options & (KV_OPT_KEEP_SIZE | KV_OPT_HOLE));
+    if ((copies_to_offset || may_extend) && write_buffer_may_be_short(buffer, id))
+        return -EOPNOTSUPP; /* these cannot be conditional; the kernel or the C library falls back to writes */
+
+    if (request->op == KV_OP_RENAME || request->op == KV_OP_LINK)
+        return take_naming_error(call, request);
+    return write_error(call->fs->writeback, request);
 }
 
 /* On a nearly full store, the first write after a held truncation is still merged with it, so that a failure leaves the
@@ -434,33 +455,51 @@ static bool has_prefix(struct bytes name, const char *prefix)
 }
 
 /* The kernel and the C library query attributes between a truncation and the first write. The replies do not depend on
- * a held truncation, or have it applied. The kernel also queries security.capability, which depends on no change. */
+ * a held truncation, or have it applied. */
+static bool may_pass_truncation(const struct kv_request *request)
+{
+    if (request->op == KV_OP_GETXATTR)
+        return !has_prefix(request->name, "user.kv."); /* the store computes these from the file */
+    return request->op == KV_OP_STAT || request->op == KV_OP_LISTXATTR;
+}
+
+/* Implements fs_buffer_ops.delay: no request overtakes a buffered change on which its result depends. */
 static bool writeback_delay(struct fs_call *call, const struct kv_request *request, int *ret_error)
 {
+    /* Without the option, the buffer has no changes, but it has the errors of writes that the server has lost. */
     if (!call->fs->buffers_writes) {
         *ret_error = take_request_error(call, request);
         return false;
     }
-    struct flush_scope scope = {.ids = {request->inode.id, request->target.id, call->dentry.id, call->target.id}};
-    bool is_xattr = request->op == KV_OP_GETXATTR, is_virtual = is_xattr && has_prefix(request->name, "user.kv.");
-    bool is_query = request->op == KV_OP_STAT || request->op == KV_OP_LISTXATTR || (is_xattr && !is_virtual);
+
     *ret_error = 0;
-    if (request->op == KV_OP_STATFS) /* its inode only selects the shards and the limit */
-        return false;
-    if (request->op == KV_OP_UNLOCK || (is_xattr && has_prefix(request->name, "security.")))
-        return false; /* an unlock has waited before it was recorded */
+    if (request->op == KV_OP_STATFS)
+        return false; /* its inode only selects the shards and the limit */
+    if (request->op == KV_OP_UNLOCK)
+        return false; /* it has waited before it was recorded */
+    if (request->op == KV_OP_GETXATTR && has_prefix(request->name, "security."))
+        return false; /* the kernel queries security.capability before a write, and it depends on no change */
+
+    struct flush_scope scope = {.ids = {request->inode.id, request->target.id, call->dentry.id, call->target.id}};
     free_space_on_request(&call->fs->writeback->space, request);
+
+    /* The write of a fenced holder must fail, so it must not enter the buffer in this way either. */
     bool is_fenced = holder_fence_rejects(call->fs, (uint32_t)call->req->caller.pid, request->inode.id);
     if (!is_fenced && add_rewrite(call->fs->writeback, request)) {
         if (suspend(call, &scope, NULL, ret_error))
             call->waiter->is_rewrite = true;
         return call->waiter;
     }
-    scope.keeps_truncations = is_query;
+
+    /* If a lock request overtook a waiting unlock of its file, that unlock could end the new lock. A query would still
+     * find the old lock. */
     scope.follows_locks = request->op == KV_OP_LOCK || request->op == KV_OP_GETLOCK;
+
+    scope.keeps_truncations = may_pass_truncation(request);
     scope.guarded = guarded_files_flush(call->fs, call, request);
     if (suspend(call, &scope, request, ret_error))
-        return true;
+        return true; /* `resume` takes the error, when the results of the changes are known */
+
     if (!*ret_error)
         *ret_error = take_request_error(call, request);
     return false;
@@ -471,7 +510,7 @@ bool writeback_await_unlock(struct fs_call *call, int *ret_error)
     *ret_error = 0;
     if (!call->fs->writeback)
         return false;
-    const struct flush_scope scope = {{call->id}, .guarded = guarded_files_flush(call->fs, call, &call->second)};
+    const struct flush_scope scope = {{call->id}, .guarded = guarded_files_flush(call->fs, call, &call->saved_request)};
     if (!suspend(call, &scope, NULL, ret_error))
         return false;
     call->waiter->changes_locks = true;

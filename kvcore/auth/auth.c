@@ -481,10 +481,10 @@ struct tls_expiry auth_tls_expiry(const struct auth *auth) { return tls_expiry_o
 void auth_add_info(const struct auth *auth, uint64_t connections, uint64_t connections_max, struct kv_fields *fields)
 {
     fields_gauge(fields, "clients.connections", connections, "Open connections.");
-    fields_gauge(fields, "clients.connections_max", connections_max, "The limit for connections.");
+    fields_gauge(fields, "clients.connections_max", connections_max, "The setting max-connections.");
     fields_counter(fields, "clients.refused", auth->rejected, "Connections rejected.");
     fields_gauge(fields, "clients.reserved", auth->reserve_used,
-                 "Connections from the reserve for admins and daemons.");
+                 "Connections beyond the limit, from the reserve for admins and other daemons.");
     fields_gauge(fields, "clients.strangers", auth->unauthenticated_count,
                  "Connections that have not authenticated yet.");
     fields_export_as(fields, "clients.unauthenticated");

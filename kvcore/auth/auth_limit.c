@@ -9,6 +9,7 @@
  *
  *    PENDING ──hello of kvcored or kvsentinel──> MEMBER     unrestricted
  *       ├──────an admin command────────────────> OPERATOR   may send further admin commands
+ *       ├──────`supports`, or hello of kv──────> PENDING    its deadline stays
  *       └──────any other request──> BUSY, and closed; also closed after RESERVE_PENDING_MS
  *
  * If the reserve is full too, the oldest pending connection is closed, or else the oldest operator connection. Neither
@@ -178,6 +179,8 @@ static enum conn_class classify(const struct auth_conn *client, const struct kv_
         return auth_is_admin(client) ? CONN_MEMBER : CONN_REJECTED;
     if (request->op == KV_OP_HELLO) /* other programs retry after an error here, and try other nodes */
         return is_named(request, "kv") || !(request->options & KV_OPT_CLIENT) ? client->class : CONN_REJECTED;
+    if (request->op == KV_OP_SUPPORTS) /* precedes the command of `kv clients` */
+        return client->class;
     bool is_keepalive = client->class == CONN_OPERATOR && (request->op == KV_OP_PING || request->op == KV_OP_BYE);
     bool is_for_operator = is_admin_command(request->op) || observation_matches(request);
     return is_for_operator || is_keepalive ? CONN_OPERATOR : CONN_REJECTED;

@@ -11,6 +11,6 @@
     } while (0)
 
 /* Logs the failed condition and its source location, then aborts. */
-void check_failed(const char *condition, const char *file, int line) __attribute__((noreturn, cold));
+[[noreturn]] void check_failed(const char *condition, const char *file, int line) __attribute__((cold));
 
 #endif

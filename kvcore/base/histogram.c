@@ -1,6 +1,7 @@
 #include "kvcore/base/histogram.h"
 
 #include <inttypes.h>
+#include <stdckdint.h>
 #include <stdio.h>
 
 enum { LAST = HISTOGRAM_BUCKETS - 1 };
@@ -75,8 +76,7 @@ static bool take_number(struct bytes *rest, uint64_t *ret_number)
     uint64_t number = 0;
     size_t len = 0;
     for (; len < rest->len && rest->data[len] >= '0' && rest->data[len] <= '9'; len++)
-        if (__builtin_mul_overflow(number, 10, &number) ||
-            __builtin_add_overflow(number, rest->data[len] - '0', &number))
+        if (ckd_mul(&number, number, 10) || ckd_add(&number, number, rest->data[len] - '0'))
             return false;
     if (len == 0)
         return false;

@@ -49,7 +49,7 @@ static const struct command commands[] = {
     {.summary = "Read and write values"},
     {"get", "KEY", "Write a key's value to standard output",
      "The bytes are written unchanged. On a terminal, a newline is added if the value does not end with one.\n",
-     run_get},
+     run_get, CMD_FIRST_KEY | CMD_EXISTING | CMD_READ_ONLY},
     {"set", "[--nx | --xx] [--ttl DURATION] [--if-version N] [--replace] KEY [VALUE]", "Set the value of a key",
      VALUE_HELP
      "Missing parent directories are created.\n\n"
@@ -58,28 +58,31 @@ static const struct command commands[] = {
      "  --ttl DURATION    expire the key after this time\n"
      "  --if-version N    set only if the key's version, as shown by kv stat, is N\n"
      "  --replace         replace the file as a rename does, so that open readers keep the old value\n\n" DURATION_HELP,
-     run_set},
+     run_set, CMD_FIRST_KEY},
     {"del", "[--if-version N] KEY...", "Delete keys and print how many existed",
      "To remove directories, use rmdir or rm -r.\n\n"
      "  --if-version N    delete a single key only if its version, as shown by kv stat or kv set --json, is N\n",
-     run_del},
-    {"exists", "KEY...", "Print how many of the keys exist", NULL, run_exists},
-    {"append", "KEY [VALUE]", "Append to a value and print its new length", VALUE_HELP, run_append},
+     run_del, CMD_ALL_KEYS | CMD_EXISTING | CMD_REMOVES_NAMES},
+    {"exists", "KEY...", "Print how many of the keys exist", NULL, run_exists,
+     CMD_ALL_KEYS | CMD_EXISTING | CMD_READ_ONLY},
+    {"append", "KEY [VALUE]", "Append to a value and print its new length", VALUE_HELP, run_append, CMD_FIRST_KEY},
     {"incr", "KEY [DELTA]", "Add DELTA (default 1) to an integer value and print the result",
-     "DELTA may be negative.\n", run_incr},
-    {"decr", "KEY [DELTA]", "Subtract DELTA (default 1) from an integer value and print the result", NULL, run_decr},
+     "DELTA may be negative.\n", run_incr, CMD_FIRST_KEY},
+    {"decr", "KEY [DELTA]", "Subtract DELTA (default 1) from an integer value and print the result", NULL, run_decr,
+     CMD_FIRST_KEY},
     {"getrange", "KEY START END", "Write a byte range of a value to standard output",
      "START and END are inclusive byte offsets. A negative offset counts from the end: -1 is the last byte.\n",
-     run_getrange},
+     run_getrange, CMD_FIRST_KEY | CMD_EXISTING | CMD_READ_ONLY},
     {"setrange", "KEY OFFSET [VALUE]", "Overwrite part of a value and print its new length",
-     VALUE_HELP "A gap before OFFSET reads as zeros and takes no memory.\n", run_setrange},
+     VALUE_HELP "A gap before OFFSET reads as zeros and takes no memory.\n", run_setrange,
+     CMD_FIRST_KEY | CMD_ALWAYS_RESUMES},
     {"mget", "KEY...", "Print the values of several keys, one per line",
-     "A missing key is shown as (nil), or as null in JSON.\n", run_mget},
+     "A missing key is shown as (nil), or as null in JSON.\n", run_mget, CMD_ALL_KEYS | CMD_EXISTING | CMD_READ_ONLY},
     {"mset", "[--split] KEY VALUE [KEY VALUE]...", "Set several keys atomically",
      "If the store has several shards, all keys must be on the same shard. That is guaranteed if they are below\n"
      "one name in the root or in a spread directory, or below names there that have the same {tag}.\n\n"
      "  --split    accept keys on several shards; each shard's part is atomic, but may fail on its own\n",
-     run_mset},
+     run_mset, CMD_ALL_KEYS | CMD_PAIRS | CMD_ALWAYS_RESUMES},
 
     {.summary = "Browse and watch keys"},
     {"ls", "[-l] [-0] [--after NAME] [--limit N] [PREFIX]", "List a directory, sorted by name",
@@ -89,22 +92,23 @@ static const struct command commands[] = {
      "  --after NAME    list only names that sort after NAME\n"
      "  --limit N       list only the first N names\n\n"
      "On a terminal, and with -l, names are quoted where necessary. On a terminal, directories end with '/'.\n",
-     run_ls},
+     run_ls, CMD_FIRST_KEY | CMD_EXISTING | CMD_READ_ONLY},
     {"keys", "[-0] [PATTERN]", "List the keys that match a pattern, as in Redis",
      "PATTERN may contain *, ? and [a-z], which also match '/'. Directories are not listed. The exit code is 1 if\n"
      "no key matches. The output has paths, which the other commands accept: the Redis key a//b is a/%/b, and\n"
      "the keys of database 1 are below @db1/.\n\n"
      "  -0, --null    end each key with a NUL byte, for xargs -0\n",
-     run_keys},
+     run_keys, CMD_RESOLVES_KEYS | CMD_READ_ONLY},
     {"tree", "[--depth N] [PREFIX]", "Show a directory and its contents as a tree",
-     "  --depth N    descend at most N levels\n", run_tree},
+     "  --depth N    descend at most N levels\n", run_tree, CMD_FIRST_KEY | CMD_EXISTING | CMD_READ_ONLY},
     {"du", "[-d N] [-n N] [PREFIX]", "Show what takes the memory, largest first",
      "Counts the memory of names, values, xattrs and indexes on the server, and fetches no values.\n"
      "Then lists the directories that have a limit (kv policy), with their use and evictions.\n\n"
      "  -d, --depth N    list entries up to N levels below the prefix (default 1); 0 shows only the total\n"
      "  -n, --limit N    list the N largest entries (default 20)\n",
-     run_du},
-    {"stat", "[-L] KEY", "Show the attributes of a key", "  -L, --follow    follow a symbolic link\n", run_stat},
+     run_du, CMD_FIRST_KEY | CMD_EXISTING | CMD_READ_ONLY},
+    {"stat", "[-L] KEY", "Show the attributes of a key", "  -L, --follow    follow a symbolic link\n", run_stat,
+     CMD_FIRST_KEY | CMD_EXISTING | CMD_READ_ONLY},
     {"watch", "[--since INDEX] [--count N] [--timeout DURATION] [--raw] [--places] [--index] [PREFIX]...",
      "Print changes as they happen",
      "PREFIX is a key, or a directory with everything below it; the default is the whole store. Each line is\n"
@@ -119,31 +123,32 @@ static const struct command commands[] = {
      "Each shard has its own indexes. With several shards, --since accepts only the cursors that --index and\n"
      "--places print. If the connection is lost, the command waits for the server and then resumes. Exit code 5\n"
      "means that the events after INDEX are no longer in the history.\n",
-     run_watch},
+     run_watch, CMD_ALL_KEYS | CMD_EXISTING | CMD_READ_ONLY | CMD_BAD_KEY_EXITS_NO},
 
     {.summary = "Organize keys and directories"},
     {"mkdir", "[-p] [-m MODE] KEY...", "Create directories",
      "  -p, --parents      also create missing parents; an existing directory is not an error\n"
      "  -m, --mode MODE    permissions, in octal\n",
-     run_mkdir},
-    {"rmdir", "KEY...", "Remove empty directories", NULL, run_rmdir},
+     run_mkdir, CMD_ALL_KEYS},
+    {"rmdir", "KEY...", "Remove empty directories", NULL, run_rmdir, CMD_ALL_KEYS | CMD_EXISTING | CMD_REMOVES_NAMES},
     {"rm", "[-r] [-f] KEY...", "Remove keys, or with -r whole directories",
      "On a terminal, kv asks first if KEY is also the relative path of another key's file in a mount.\n\n"
      "  -r, --recursive    remove directories and their contents\n"
      "  -f, --force        ignore missing keys\n",
-     run_rm},
+     run_rm, CMD_ALL_KEYS | CMD_EXISTING | CMD_REMOVES_NAMES},
     {"mv", "[--no-replace | --exchange] FROM TO", "Rename a key or a directory atomically",
      "As with rename(2), an existing TO is replaced. Between two shards of a cluster, large directories, hard\n"
      "links, directories with or below a time to live, and --exchange fail with EXDEV. So does a key with a\n"
      "symbolic link to another shard. See \"Renames between shards\" in kv-cluster(1).\n\n"
      "  -n, --no-replace    fail if TO exists\n"
      "  --exchange          swap FROM and TO\n",
-     run_mv},
+     run_mv, CMD_ALL_KEYS | CMD_REMOVES_NAMES},
     {"ln", "[-s] FROM TO", "Create a hard link, or with -s a symbolic link",
      "TO is the new link. FROM is an existing key, or with -s any text to use as the link's target.\n\n"
      "  -s, --symbolic    create a symbolic link\n",
-     run_ln},
-    {"readlink", "KEY", "Print the target of a symbolic link", NULL, run_readlink},
+     run_ln, CMD_RESOLVES_KEYS},
+    {"readlink", "KEY", "Print the target of a symbolic link", NULL, run_readlink,
+     CMD_FIRST_KEY | CMD_EXISTING | CMD_READ_ONLY},
     {"lock", "[-s] [-n | -w DURATION] [-E CODE] KEY -- COMMAND [ARGUMENT]...", "Run a command while holding a lock",
      "Creates KEY if it is missing, and waits for the same lock that flock(1) takes on a mount. Exits with the\n"
      "command's status. If the lock may be lost, kv stops the command and its children, and exits with 4.\n"
@@ -153,14 +158,14 @@ static const struct command commands[] = {
      "  -w, --wait DURATION             exit with 1 after waiting this long, or with 3 if no holder is known\n"
      "  -E, --conflict-exit-code CODE   exit with CODE instead of 1\n"
      "  -c, --command TEXT              run TEXT with sh -c, instead of COMMAND\n",
-     run_lock},
+     run_lock, CMD_RESOLVES_KEYS},
 
     {.summary = "Expire and evict keys"},
     {"expire", "KEY DURATION", "Set the time to live of a key, or of a directory with its contents", DURATION_HELP,
-     run_expire},
+     run_expire, CMD_FIRST_KEY | CMD_EXISTING | CMD_EXPIRES},
     {"ttl", "[--ms] KEY", "Print the seconds until a key expires, or -1 if it does not expire",
-     "  --ms    print milliseconds\n", run_ttl},
-    {"persist", "KEY", "Remove the time to live of a key", NULL, run_persist},
+     "  --ms    print milliseconds\n", run_ttl, CMD_FIRST_KEY | CMD_EXISTING | CMD_READ_ONLY},
+    {"persist", "KEY", "Remove the time to live of a key", NULL, run_persist, CMD_FIRST_KEY | CMD_EXISTING},
     {"policy", "[--limit SIZE] [--evict never|unit|entries] [--default-ttl DURATION] [--set replace|in-place] DIR",
      "Show or set the size limit and the eviction, expiry and overwrite policy of DIR",
      "Without an option, shows the settings in effect. The nearest directory with a setting determines it; the\n"
@@ -172,7 +177,7 @@ static const struct command commands[] = {
      "  --default-ttl DURATION    time to live for files that are created or replaced below DIR\n"
      "  --set replace             every set below DIR acts like set --replace, also from Redis clients\n"
      "  --set in-place            a set writes into the existing file (the default)\n\n" DURATION_HELP,
-     run_policy},
+     run_policy, CMD_FIRST_KEY | CMD_EXISTING},
 
     {.summary = "Copy, back up and restore"},
     {"import", "[-q] DIR|RDB|AOF [KEY] | --lines|--json|--csv [FILE [KEY]] | [-f] redis://HOST:PORT[/DB] [KEY]",
@@ -202,51 +207,51 @@ static const struct command commands[] = {
      "  --lines        KEY, a tab or space, VALUE\n"
      "  --json         {\"KEY\": \"VALUE\", ...}\n"
      "  --csv          KEY,VALUE as written by spreadsheets\n" QUIET_HELP,
-     run_import},
+     run_import, CMD_RESOLVES_KEYS | CMD_ALWAYS_RESUMES},
     {"export", "[-q] [KEY] DIR | --lines|--json|--csv [[KEY] -]",
      "Copy the store, or one of its directories, to a local directory or a table",
      "The counterpart of import. DIR is created if it is missing. Owners are preserved only when run as root.\n\n"
      "With --lines, --json or --csv, keys and values go to standard output in a format that import "
      "reads.\n\n" QUIET_HELP,
-     run_export},
+     run_export, CMD_RESOLVES_KEYS | CMD_READ_ONLY},
     {"dump", "[-q] FILE", "Write the whole store to one file",
      "FILE is a compressed archive that `tar -I lz4` reads; '-' is standard output. The dump is named FILE.part\n"
      "until it is complete. It shows each shard at one instant, or warns if that is not possible. The data is\n"
      "first stored uncompressed in $TMPDIR, or else beside FILE (for '-', in /var/tmp).\n\n" QUIET_HELP,
-     run_dump},
+     run_dump, CMD_READ_ONLY},
     {"load", "[-q] [--merge | --replace | --check] FILE", "Restore a dump into the store",
      "The whole FILE is verified before anything is written, unless it is '-' (standard input).\n\n"
      "  --merge        allow a store that is not empty; files from the dump replace those of the same name\n"
      "  --replace      verify the dump, even from standard input, then delete all keys and load it\n"
      "  --check        only verify the file; needs no store\n" QUIET_HELP,
-     run_load},
+     run_load, CMD_ALWAYS_RESUMES},
     {"check", "[-q] [--repair OUT] FILE|DIR", "Verify a data directory or one of its files",
      "Verifies logs, snapshots and node.conf, and reports whether a store could start from them. The command does\n"
      "not connect to a store; stop any store that uses DIR first. A torn end of the log is not corruption: the\n"
      "next start truncates it.\n\n"
      "  --repair OUT   write a usable copy with all data up to the corruption; the original is unchanged\n" QUIET_HELP,
-     run_check},
-    {"sync", "", "Wait until all earlier writes are on the server's disk", NULL, run_sync},
+     run_check, 0},
+    {"sync", "", "Wait until all earlier writes are on the server's disk", NULL, run_sync, CMD_READ_ONLY},
     {"snapshot", "[-w] [--all]", "Make the server write a snapshot",
      "Prints the index of the last write that the snapshot includes, and returns without waiting for the snapshot.\n\n"
      "  -w, --wait    wait until the snapshot is on disk, with a progress bar on a terminal\n"
      "  --all         snapshot the primaries of all shards, not only the node that -s names\n",
-     run_snapshot},
+     run_snapshot, CMD_READ_ONLY},
 
     {.summary = "Monitor and diagnose servers"},
     {"ping", "[-c COUNT] [-i DURATION]", "Check whether the server replies",
      "  -c, --count COUNT          send COUNT pings and print their round-trip times\n"
      "  -i, --interval DURATION    time between pings (default 1s)\n",
-     run_ping},
+     run_ping, 0},
     {"ready", "[-w DURATION]", "Check whether a node, sentinel or proxy can do its job now",
      "Exits with 0 if it can, and with 1 and the reason if it cannot.\n"
      "  -w, --wait DURATION    wait this long for the server to start and become ready\n",
-     run_ready},
+     run_ready, 0},
     {"info", "[--node] [SECTION]", "Show server information and statistics",
      "Shows all sections, or only SECTION. If the store has several shards, counters are totals, and the section\n"
      "shards has one line per shard.\n\n"
      "  --node    show only the counters of the node that -s names\n",
-     run_info},
+     run_info, CMD_READ_ONLY},
     {"top", "[--node] [-i DURATION] [-n COUNT] [MOUNTPOINT]",
      "Watch the store and its problems, or see why a program is slow",
      "Polls all members, shards and sentinels. q quits. If the output is not a terminal, prints one frame after\n"
@@ -256,7 +261,7 @@ static const struct command commands[] = {
      "  --node                    show only the node or proxy that -s names\n"
      "  -i, --interval DURATION   time between frames (default 1s)\n"
      "  -n, --count COUNT         exit after this many frames\n",
-     run_top},
+     run_top, CMD_RESOLVES_KEYS | CMD_OPTIONAL_NAME | CMD_IGNORES_TIMEOUT | CMD_IGNORES_REPLICA},
     {"clients", "[--all | --kill SESSION | --reconnect]",
      "List client sessions, including temporarily disconnected ones",
      "LEASES, LOCKS and HELD count the session's leases, locks and open unlinked files. BLOCKING\n"
@@ -266,21 +271,21 @@ static const struct command commands[] = {
      "                    each node numbers its own sessions, so in a cluster use -s kv://SERVER\n"
      "  --reconnect       first make the mounts and proxies whose credentials differ from yours log in again;\n"
      "                    --json shows which clients still differ\n",
-     run_clients},
+     run_clients, CMD_READ_ONLY},
     {"locks", "[KEY]", "List file locks and their waiters",
      "A LENGTH of 0 extends to the end of the file. PID is the process id on the client's host.\n"
      "MOUNT is the host and mount point, if the client is a mount.\n",
-     run_locks},
+     run_locks, CMD_FIRST_KEY | CMD_EXISTING | CMD_READ_ONLY},
     {"slowlog", "[-n COUNT] [--node] [reset]", "Show the slowest recent requests, and what they waited for",
      "A node keeps its last requests that took at least slowlog-threshold (default: 10ms). SPENT_ON is recall,\n"
      "migration, replica, disk, run (execution) or queue (behind other requests). RECALLED_FROM is the mount that\n"
      "acknowledged last; `kv -s kv://SERVER clients --kill ITS_SESSION` ends its session. reset empties\n"
      "the log.\n\n" ACTIVITY_HELP,
-     run_slowlog},
+     run_slowlog, CMD_READ_ONLY},
     {"prefixes", "[-n COUNT] [--node] [DEPTH]", "Show the key prefixes that receive the most requests",
      "DEPTH is the number of components: 1 (default), 2 or 3. The counts cover the last 5 to 10 seconds, and are\n"
      "estimated from samples above 256 requests a second.\n\n" ACTIVITY_HELP,
-     run_prefixes},
+     run_prefixes, CMD_READ_ONLY},
     {"bench",
      "[-t TESTS] [-c CLIENTS] [-P PIPELINE] [-d BYTES] [-n REQUESTS] [-r KEYSPACE] [-k PREFIX] [-q] [--seed N]",
      "Measure the server's throughput and latency",
@@ -294,7 +299,7 @@ static const struct command commands[] = {
      "  -q, --quiet     print one line per test\n"
      "  --seed N        seed for the random order (default 1)\n\n"
      "The keys that the tests write are not removed. Name the server with -s, before the command.\n",
-     run_bench},
+     run_bench, CMD_READ_ONLY | CMD_IGNORES_DURABILITY},
 
     {.summary = "Manage settings and users"},
     {"setup", "init HOST,... | apply | client MOUNTPOINT | SUBCOMMAND ...",
@@ -322,8 +327,17 @@ static const struct command commands[] = {
      "  --finish             rotate: withdraw the old password and CA, after all clients have the new ones\n"
      "  --force              rotate --finish: lock out the clients that lack them; remove: the store is lost\n"
      "  --cache SIZE         init: evict the least recently used files above this size, such as 8gb\n"
+     "  --bucket LOCATION    init: keep most files of that cache in s3://BUCKET/PREFIX, or in a directory\n"
+     "  --max-size SIZE      init: with --bucket, the size of the whole cache; --cache is then its memory\n"
+     "  --s3-credentials FILE\n"
+     "                       init, apply: the key for S3, in the format of ~/.aws/credentials\n"
+     "  --s3-endpoint URL    init: the S3 server, as https://HOST[:PORT]\n"
+     "  --s3-region NAME     init: the bucket's region (default: us-east-1)\n"
+     "  --s3-ca-file FILE    init: trust this CA for the S3 server\n"
+     "  --s3-addressing HOW  init: put the bucket's name into the URL's `path` or `host` (default: auto)\n"
      "  --no-start           apply, server, client --redis: do not start the service\n"
      "  --skip-host-check    apply, rotate, server: accept a HOST that does not resolve to this host\n"
+     "  --bucket-ready       server: lower maxmemory to --cache, because every server can use the new bucket\n"
      "  --redis              client: also start kvproxy, for this host's Redis clients with the password\n"
      "  --private            client: like --root-only, but every user can create files in a new store (recommended)\n"
      "  -o, --options LIST   client: add mount options, such as writeback; an installed mount needs no standard input\n"
@@ -332,10 +346,11 @@ static const struct command commands[] = {
      "  --limit SIZE         team: limit the directory to a size such as 2gb\n"
      "  --server             reset: only the server; keep this host's mounts\n"
      "  --delete-data        reset, remove: also delete the server's data\n"
-     "  --group GROUP        client: give only this group full access; by default, every local user has it\n"
+     "  --group GROUP        client: give only this group full access\n"
+     "  --public             client: give every local user full access; the default for a new client\n"
      "  --root-only          client: only root can read the password, and the mount has ordinary file permissions\n\n"
      "Every command can be repeated.\n",
-     run_setup},
+     run_setup, CMD_NO_STORE},
     {"config", "[--node] ACTION [ARGUMENT...]", "Show or change the settings of running daemons",
      "  get [PATTERN]        show the settings, and whether each is live or needs a restart; PATTERN is a shell glob\n"
      "  set NAME VALUE...    change live settings, all or none, until the next restart or reload\n"
@@ -349,7 +364,7 @@ static const struct command commands[] = {
      "On a terminal, set and reset also ask for confirmation; add </dev/null to skip the question.\n\n"
      "  --save    with set: keep the values across restarts, on a single server or in a store with sentinels\n"
      "  --node    reach only the daemon that -s names\n",
-     run_config},
+     run_config, CMD_IGNORES_DURABILITY},
     {"user", "ACTION [NAME [PERMISSION...]]", "Manage the store's users, without a restart",
      "  add NAME PERMISSION...       add or replace a user; prompts for the password, or reads standard input\n"
      "  passwd NAME                  change the password, which closes the user's connections\n"
@@ -357,8 +372,8 @@ static const struct command commands[] = {
      "  remove NAME                  remove the user\n"
      "  list                         show the users and their permissions\n\n"
      "PERMISSION is read=PREFIX, write=PREFIX, admin=PREFIX or monitor.\n",
-     run_user},
-    {"whoami", "", "Show the current user and its permissions", NULL, run_whoami},
+     run_user, 0},
+    {"whoami", "", "Show the current user and its permissions", NULL, run_whoami, 0},
     {"passwd", "[-f FILE [-k | -D]] [USER [PERMISSION...]]",
      "Hash a password, or create or change a line of the users file",
      "Prompts for the password, or reads it from standard input. Needs no store. PERMISSION is\n"
@@ -367,20 +382,20 @@ static const struct command commands[] = {
      "  -f, --file FILE        write the line to this users file; given permissions replace the old ones\n"
      "  -k, --keep-password    change only the user's permissions\n"
      "  -D, --delete           remove the user\n",
-     run_passwd},
+     run_passwd, CMD_NO_STORE},
 
     {.summary = "Manage replicas and clusters"},
     {"replicas", "", "Show the members of a node's shard and their replication lag",
      "BEHIND is the number of records that a replica lacks, and BEHIND_MS is how long it has lagged. IN_SYNC means\n"
      "that it has every acknowledged write. COPIED is the progress of a full sync, which a new replica "
      "needs.\n\n" NODE_HELP,
-     run_replicas},
+     run_replicas, 0},
     {"failover", "[NODE]", "Switch the primary role to a replica and print its address",
      "No writes are lost, and clients reconnect automatically. NODE is a replica's id or address, as shown by\n"
      "kv replicas. The default is the most up-to-date replica.\n\n"
      "In a cluster, a replica's address also selects the shard. Without NODE, the store's address must list\n"
      "only one shard.\n",
-     run_failover},
+     run_failover, CMD_READ_ONLY},
     {"sentinel", "[status|events|check|failover|add|remove|adopt|release] [ARGUMENTS]",
      "Check the store's health (kv sentinel check), or manage the sentinels",
      "  status [NAME]              show the shards, their nodes and the sentinels (the default)\n"
@@ -395,7 +410,7 @@ static const struct command commands[] = {
      "                             its primary; with --force, even if acknowledged writes could be lost\n\n"
      "-s names the sentinels (kv+sentinel://HOST,HOST,HOST, optionally with /NAME), or with kv:// one sentinel or\n"
      "the nodes that they monitor. Without -s and $KV_STORE, kv tries the default node and then 127.0.0.1:27400.\n",
-     run_sentinel},
+     run_sentinel, CMD_READ_ONLY | CMD_OPTIONAL_NAME},
     {"cluster", "[status|check|locate|create|add|remove|move|rebalance|spread|cancel|dissolve] [ARGUMENTS]",
      "Create and manage a cluster of several shards",
      "  status                       show shards, members, slots, memory, spread directories, migrations and\n"
@@ -426,10 +441,11 @@ static const struct command commands[] = {
      "                      spread: go ahead although a replica or sentinel is down; with --undo, although the\n"
      "                      directory does not fit on one shard\n"
      "  -q, --quiet         print only errors\n",
-     run_cluster},
+     run_cluster,
+     CMD_RESOLVES_KEYS | CMD_OPTIONAL_NAME | CMD_IGNORES_DURABILITY | CMD_IGNORES_REPLICA | CMD_BAD_KEY_EXITS_USAGE},
 
     {.summary = "Get help"},
-    {"help", "[COMMAND]", "List the commands, or show the usage of one", NULL, run_help},
+    {"help", "[COMMAND]", "List the commands, or show the usage of one", NULL, run_help, CMD_NO_STORE},
 
     {.summary = "Advanced: manage a store that is built by hand, without kv setup"},
     {"replicaof", "[--force] [--sub] ADDRESS | none", "Make a node a replica of another, or detach it from its shard",
@@ -437,21 +453,21 @@ static const struct command commands[] = {
      "node becomes standalone and keeps its data.\n\n"
      "  --force    discard the node's own data\n"
      "  --sub      follow exactly that node, even a replica, as a read-only copy outside the shard\n\n" NODE_HELP,
-     run_replicaof},
+     run_replicaof, 0},
     {"forget", "NODE", "Remove a permanently lost replica from its shard",
      "NODE is the replica's id or address, as shown by kv replicas. To remove a replica that is still reachable,\n"
      "run kv replicaof none against it. With the setting members, use kv member remove, which also replaces the\n"
      "member's sentinel. In a store of kv setup, use kv setup remove.\n",
-     run_forget},
+     run_forget, CMD_READ_ONLY},
     {"member", "remove NODE", "Remove a member from a store with the setting members",
      "NODE is the member's address, as shown by kv replicas. It may be running, even as the primary, or lost.\n"
      "Another member takes over its sentinel. The node stays out until it starts with an empty directory.\n"
      "To resume an interrupted command, run it again. In a store of kv setup, use kv setup remove instead.\n",
-     run_member},
+     run_member, 0},
     {"promote", "[--force]", "Promote a replica after its primary has been lost",
      "Fails if the primary still responds, or if acknowledged writes could be lost.\n\n"
      "  --force    accept the loss of acknowledged writes\n\n" NODE_HELP,
-     run_promote},
+     run_promote, 0},
 };
 
 enum { COMMANDS = sizeof commands / sizeof commands[0] };
@@ -674,19 +690,17 @@ static int options_parse(struct cli *cli, int argc, char **argv, struct connect_
 
 static bool needs_store(const struct command *command)
 {
-    return command->run != run_help && command->run != run_passwd && command->run != run_setup &&
-           !exec_helper_handles(command);
+    return !(command->flags & CMD_NO_STORE) && !exec_helper_handles(command);
 }
 
-/* These commands open their own connections, which the options do not reach. */
 static void warn_of_ignored_options(const struct cli *cli)
 {
-    command_run *run = cli->command->run;
-    if (cli->durability && (run == run_bench || run == run_cluster || run == run_config))
+    unsigned flags = cli->command->flags;
+    if (cli->durability && flags & CMD_IGNORES_DURABILITY)
         cli_error(cli, "--durability has no effect on this command");
-    if (cli->has_timeout && run == run_top)
+    if (cli->has_timeout && flags & CMD_IGNORES_TIMEOUT)
         cli_error(cli, "--timeout has no effect on this command; --count limits how long it runs");
-    if (cli->replica && (run == run_top || run == run_cluster))
+    if (cli->replica && flags & CMD_IGNORES_REPLICA)
         cli_error(cli, "--replica has no effect on this command");
 }
 

@@ -1,6 +1,8 @@
 /* Tells the node of a new connection what the client is, and which features it supports. */
 #include "kvcore/client/channel_internal.h"
 
+#include "kvcore/base/version.h"
+
 void channel_announce(struct channel *channel)
 {
     const struct link_session *session = &channel->link.machine.session;
@@ -9,6 +11,8 @@ void channel_announce(struct channel *channel)
 
     if (session->capabilities & PEER_SPREAD && !channel->options.fail_fast) /* short-lived commands save the message */
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("spread")});
+    if (session->capabilities & PEER_RELEASE && channel->options.sends_release)
+        channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("release=" KVFS_VERSION)});
     if (session->capabilities & PEER_LOGGED && (!channel->options.fail_fast || channel->options.resumable_at_node))
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("logged")});
     if (session->capabilities & PEER_FILE_CACHE)

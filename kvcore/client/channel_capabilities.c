@@ -1,4 +1,4 @@
-/* Finds the options that a channel must omit from a request, because its peer would reject them. No I/O. */
+/* Adapts requests to the capabilities of the peer: finds the options that it would reject, and selects streams. */
 #include "kvcore/client/channel_internal.h"
 
 /* Returns `options` if the peer lacks the capability, and otherwise 0. */
@@ -44,4 +44,20 @@ uint64_t channel_unsupported_options(const struct channel *channel, enum kv_op o
     if (session->key) /* a node reports `fencing` only to a resumable session */
         options |= unless_capable(session, PEER_FENCING, KV_FENCING_OPTIONS);
     return options;
+}
+
+int channel_select_stream(struct channel *channel, struct conn *conn, uint32_t stream)
+{
+    unsigned capabilities = channel->link.machine.session.capabilities;
+    if (capabilities & PEER_STREAMS) {
+        int rc = encode_notification(&conn->out, &(struct kv_request){.op = KV_OP_STREAM, .ticket = stream});
+        channel->stream = rc == 0 ? stream : channel->stream;
+        return rc;
+    }
+
+    /* A node without a bucket gets no streams, which saves it their cost. It notifies the channel if it gains one. */
+    if (channel->has_offered_streams || !(capabilities & PEER_RELEASE))
+        return 0;
+    channel->has_offered_streams = true;
+    return encode_notification(&conn->out, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("streams")});
 }

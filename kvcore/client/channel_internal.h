@@ -40,7 +40,9 @@ struct channel {
     int64_t cache_lease_ms;       /* promised to this or an earlier node, or 0 */
     enum reported_state reported; /* the state last reported to on_state */
     bool ever_up;
-    unsigned batched;    /* requests in the connection's output buffer */
+    uint32_t stream;          /* of the last request on this connection */
+    bool has_offered_streams; /* it has sent `supports "streams"` on this connection */
+    unsigned batched;         /* requests in the connection's output buffer */
     bool in_on_identity; /* in on_identity for a new connection; nothing may be sent until the session is checked */
     bool is_routed;      /* under a router, whose caller may still hold leases from other channels */
     bool has_locked;     /* see channel_monitor_locks */
@@ -49,8 +51,9 @@ struct channel {
     bool may_have_lost_state;
     bool aborted; /* channel_abort was called */
     bool closing;
-    int down_code; /* error of the last failed attempt or broken connection */
-    int rejected;  /* error that fails every request until a later attempt succeeds, or 0 */
+    int down_code;   /* error of the last failed attempt or broken connection */
+    int rejected;    /* error that fails every request until a later attempt succeeds, or 0 */
+    unsigned resets; /* consecutive attempts that the node has closed */
     unsigned refs;
     struct kv_reply error_reply; /* storage for an error that submit returns */
     void (*on_closed)(void *user);
@@ -72,6 +75,9 @@ void channel_reply_for_ended(struct channel *channel, const struct pending_reque
 bool write_hold_applies(const struct hash_set *held_ids, const struct pending_request *pending);
 
 /* --- channel_capabilities.c --- */
+
+/* Call this before a request whose stream is not channel->stream. Returns 0 or -ENOMEM. */
+int channel_select_stream(struct channel *channel, struct conn *conn, uint32_t stream);
 
 /* Returns the options that the peer would reject: `split` is for a proxy, and an older node lacks the others. */
 uint64_t channel_unsupported_options(const struct channel *channel, enum kv_op op);

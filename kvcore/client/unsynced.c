@@ -143,10 +143,13 @@ void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request 
     unsynced->reply_index = 0;
     if (reply->error)
         return;
+
+    /* A `sync` covers only the writes that were acknowledged before it was sent. A node without a log syncs nothing. */
     if (op == KV_OP_SYNC && !verifier->has_no_log && request->last_number > unsynced->synced_number) {
         unsynced->synced_number = request->last_number;
         RESUME_LOG_PUT(unsynced->log, RESUME_SYNC, unsynced->serial, unsynced->synced_number);
     }
+
     bool is_synced = !verifier->has_no_log && (request->is_synced || verifier->syncs_writes);
     if (!(kv_op_info(op)->flags & KV_OP_W) || op == KV_OP_RELEASE || op == KV_OP_CLOSE)
         return;
@@ -326,29 +329,53 @@ static uint64_t take_lost_index(struct unsynced *unsynced, const struct identity
     return index;
 }
 
+enum write_outcome { WRITE_INTACT, WRITE_UNVERIFIED, WRITE_LOST };
+
+/* There are two kinds of evidence: `has_loss` comes from the node's verifier, and `lost_index` from the session. */
+static enum write_outcome classify_write(const struct unsynced *unsynced, const struct unsynced_write *write,
+                                         const struct identity *node, bool has_loss, uint64_t lost_index)
+{
+    if (has_loss && is_lost(unsynced, write, node))
+        return WRITE_LOST;
+
+    /* A node that has resumed the session shows exactly what it lacks. Any other may only have discarded the session,
+     * and would then still have the synced writes. */
+    if (lost_index && write->index >= lost_index)
+        return unsynced->is_resumed || is_unsynced(unsynced, write) ? WRITE_LOST : WRITE_UNVERIFIED;
+
+    return has_loss && is_unverified(unsynced, write, node) ? WRITE_UNVERIFIED : WRITE_INTACT;
+}
+
 bool unsynced_on_hello(struct unsynced *unsynced, const struct identity *node, bool is_new,
                        void (*on_loss)(void *user, uint64_t id, bool is_unverified), void *user)
 {
-    const struct unsynced_table tables[] = {unsynced->newer, unsynced->older, {&unsynced->untracked, .capacity = 1}};
+    /* A node that was restored from a disk image keeps its verifier, so the session is checked too. */
     struct identity now = *node;
     bool has_loss = detect_loss(unsynced, &now, is_new);
     uint64_t lost_index = take_lost_index(unsynced, node);
-    size_t count = has_loss || lost_index ? sizeof tables / sizeof *tables : 0;
-    if (count || !unsynced->node.verifier.value) /* the versions may start again at a lower number */
+    bool may_lack_writes = has_loss || lost_index;
+
+    if (may_lack_writes || !unsynced->node.verifier.value) /* the versions may start again at a lower number */
         unsynced->max_version = 0;
-    for (const struct unsynced_table *table = tables; table < tables + count; table++)
+
+    /* Each write is reported once, and then forgotten. */
+    const struct unsynced_table tables[] = {unsynced->newer, unsynced->older, {&unsynced->untracked, .capacity = 1}};
+    size_t table_count = may_lack_writes ? sizeof tables / sizeof *tables : 0;
+    for (const struct unsynced_table *table = tables; table < tables + table_count; table++)
         for (size_t i = 0; i < table->capacity; i++) {
             struct unsynced_write *write = &table->entries[i];
-            bool is_missing = lost_index && write->index >= lost_index;
-            bool lost = (has_loss && is_lost(unsynced, write, &now)) ||
-                        (is_missing && (unsynced->is_resumed || is_unsynced(unsynced, write)));
-            if (!lost && !is_missing && !(has_loss && is_unverified(unsynced, write, &now)))
+            enum write_outcome outcome = classify_write(unsynced, write, &now, has_loss, lost_index);
+            if (outcome == WRITE_INTACT)
                 continue;
+
+            /* The report precedes the log record, so that a crash repeats the report rather than losing it. */
             clear_write(write);
-            on_loss(user, write->id, !lost); /* first, so that a crash repeats the report rather than losing it */
+            on_loss(user, write->id, outcome == WRITE_UNVERIFIED);
             RESUME_LOG_PUT(unsynced->log, RESUME_FORGET, unsynced->serial, write->id);
         }
+
+    /* This comes last, because the checks above compare the node with the previous one. */
     unsynced->node = *node;
     save_state(unsynced);
-    return has_loss || lost_index;
+    return may_lack_writes;
 }

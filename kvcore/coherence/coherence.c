@@ -385,14 +385,21 @@ static void recall_entry(struct coherence *coherence, const struct kv_invalidati
 {
     struct leases *leases = &coherence->leases;
     struct lease_client *client;
-    /* Without bulk mode, an mset would cost its key count times the number of mounts that lease the directory. */
-    bool is_bulk = coherence->in_request && !by && leases->steps - coherence->request_steps > BULK_STEPS &&
-                   !(linked && S_ISLNK(linked->mode));
+    bool is_symlink = linked && S_ISLNK(linked->mode);
+
+    /* Without bulk mode, an mset would cost its key count times the number of mounts that lease the directory. A bulk
+     * recall cannot spare the writer's own leases, and would not record a symlink as pending for all paths. */
+    bool is_large_request = coherence->in_request && leases->steps - coherence->request_steps > BULK_STEPS;
+    bool is_bulk = is_large_request && !by && !is_symlink;
+
+    /* A client that has not acknowledged an earlier change of this entry may serve an even older state. */
     coherence->entry = *entry;
     leases_each_pending(leases, entry->id, entry->name, await_ack_of_other);
     if (is_bulk && memo_of(coherence, entry->id)->are_entries_recalled)
         return;
     leases_each_pending(leases, entry->id, ANY_NAME, await_ack_of_other);
+
+    /* While this flag is set, on_recall collects in stale_clients each client that may serve the old entry. */
     coherence->is_recalling_entry = true;
     if (is_bulk) {
         memo_of(coherence, entry->id)->are_entries_recalled = true;
@@ -402,11 +409,15 @@ static void recall_entry(struct coherence *coherence, const struct kv_invalidati
     }
     leases_recall_except(leases, listing, by, is_bulk ? NULL : is_entry_hidden, now_of(coherence));
     coherence->is_recalling_entry = false;
+
+    /* The leases of a client that awaits reclaim are unknown, so it may have cached any entry in its scope. */
     if (coherence->reclaim_count)
         TAILQ_FOREACH(client, &coherence->clients, list)
             if (client->awaits_reclaim && (!client->scope || lease_scope_has(client->scope, entry->id)))
                 add_stale_client(coherence, client, client->holder.recall_seq); /* ends when the client leaves */
-    if (linked && S_ISLNK(linked->mode))
+
+    /* Later writes wait for these pending entries. A symlink may be on any path, so all writes wait for it. */
+    if (is_symlink)
         SLIST_FOREACH(client, &coherence->stale_clients, stale_list)
             add_pending(coherence, client, ANY_SYMLINK, bytes_of(""), client->stale_seq);
     while ((client = SLIST_FIRST(&coherence->stale_clients))) {
@@ -414,6 +425,8 @@ static void recall_entry(struct coherence *coherence, const struct kv_invalidati
         add_pending(coherence, client, entry->id, is_bulk ? ANY_NAME : entry->name, client->stale_seq);
         client->stale_seq = 0;
     }
+
+    /* The writer gets no recall, but its kernel may still have the old entry: see revalidate_at_linkers. */
     if (linked && by && leases_has_entry(leases, by, entry->id, entry->name) &&
         !leases_mark_linker(leases, by, linked->id))
         client_of(by)->must_close = true;
@@ -462,21 +475,28 @@ static void await_paths(struct coherence *coherence, const struct effect *effect
                         const struct lease_holder *by)
 {
     unsigned paths = 0;
-    /* The request is already waiting for all earlier recalls. */
+
+    /* After an earlier write to this file with many links, the request is already waiting for all earlier recalls. */
     if (!inode_is_dir(inode) && inode_nlink(inode) > PATHS_MAX && memo_of(coherence, inode->id)->is_path_awaited)
         return;
+
     if (!inode_is_dir(inode))
         revalidate_at_linkers(coherence, inode, by);
     else if (!await_dir(coherence, effect, inode, by))
         return;
+
     for (const struct dentry *name = inode_first_dentry(inode); name && name->dir; name = inode_next_dentry(name)) {
+        /* Waiting for all recalls covers the remaining paths, at a cost that does not depend on the number of links. */
         if (++paths > PATHS_MAX) {
             coherence_await_visible(coherence);
             memo_of(coherence, inode->id)->is_path_awaited = true;
             return;
         }
+
         if (is_new_name(effect, name)) /* recall_entry waits for the new name */
             continue;
+
+        /* The walk stops at a directory that this request has handled, so keys with a common prefix share the work. */
         for (const struct dentry *step = name; step && step->dir; step = inode_first_dentry(step->dir)) {
             leases_each_pending(&coherence->leases, step->dir->id, dentry_name(step), await_ack);
             if (!await_dir(coherence, effect, step->dir, by))
@@ -673,9 +693,9 @@ struct lease_client *coherence_next_output(struct coherence *coherence, struct b
     return client;
 }
 
-int coherence_add_unlinked(struct coherence *coherence, uint64_t id, uint64_t bytes)
+int coherence_add_unlinked(struct coherence *coherence, uint64_t id, uint64_t bytes, uint64_t cold_bytes)
 {
-    int rc = inuse_queries_add(&coherence->inuse_queries, id, bytes);
+    int rc = inuse_queries_add(&coherence->inuse_queries, id, bytes, cold_bytes);
     if (rc == 0 && inuse_queries_is_full(&coherence->inuse_queries))
         coherence_send_inuse_queries(coherence);
     return rc;
@@ -749,7 +769,8 @@ void coherence_info(const struct coherence *coherence, struct kv_fields *fields)
     fields_counter(fields, "leases.recalled", leases->recalled, "Leases recalled.");
     fields_counter(fields, "leases.recall_messages", coherence->messages, "Recall notifications sent.");
     fields_counter(fields, "leases.pushed_out", leases->evicted, "Leases recalled because the lease table was full.");
-    fields_counter(fields, "leases.damped", leases->throttled, "Leases withheld because of frequent recalls.");
+    fields_counter(fields, "leases.damped", leases->throttled,
+                   "Leases withheld because the name or directory was recalled too often.");
     fields_counter(fields, "leases.lapsed", coherence->expired, "Sessions that lost their leases by a timeout.");
     fields_export_as(fields, "leases.timeouts");
     fields_gauge(fields, "leases.farewell_bytes", coherence->inuse_queries.bytes,

@@ -236,7 +236,7 @@ int coherence_acknowledge(struct coherence *coherence, struct lease_client *clie
 /* coherence_add_unlinked queues an inode that has lost its last link for an in-use query (inuse_queries.h), or returns
  * -ENOMEM. A batch that is full or covers much memory is sent immediately. Otherwise the caller sends it with
  * coherence_send_inuse_queries, inuse_queries_delay_ms after its first inode. */
-int coherence_add_unlinked(struct coherence *coherence, uint64_t id, uint64_t bytes);
+int coherence_add_unlinked(struct coherence *coherence, uint64_t id, uint64_t bytes, uint64_t cold_bytes);
 void coherence_send_inuse_queries(struct coherence *coherence);
 /* Returns the next completed in-use query, or NULL. See inuse_queries_next_done. */
 struct inuse_batch *coherence_next_inuse_batch(struct coherence *coherence);

@@ -119,29 +119,35 @@ static bool subscribe(struct coherence *coherence, const struct kv_request *requ
     return leases_subscribe(&coherence->leases, &coherence->current->holder, reply->attr.id);
 }
 
+/* Grants leases on what the client may cache from this reply, and sets the reply's `leased` flags (coherence.h). */
 static void grant(struct coherence *coherence, const struct kv_request *request, struct kv_reply *reply)
 {
     bool has_lease_option = request->options & KV_OPT_LEASE;
+
     if (!reply->error && reply->has_post_op && reply->post_op_attrs)
         grant_post_op_attrs(coherence, reply);
+
     switch (request->op) {
     case KV_OP_STAT:
         if (subscribe(coherence, request, reply))
             return;
         grant_descendants(coherence, request, reply);
+
+        /* A missing name is leased too, so that the client can cache the negative lookup. */
         if (reply->error == -ENOENT && request->inode.kind == KV_REF_NAME)
             reply->leased = grant_entry(coherence, &request->inode, false);
-        /* fall through */
+        [[fallthrough]];
     case KV_OP_CREATE:
     case KV_OP_MKNOD:
     case KV_OP_MKDIR:
     case KV_OP_SYMLINK:
     case KV_OP_SETATTR:
+        /* A lease is on an inode or on one name in a directory. No lease covers the whole path of a key. */
         if (reply->error || request->inode.kind == KV_REF_KEY)
             return;
         reply->attr.leased = grant_named(coherence, &request->inode, &reply->attr,
                                          request->options & KV_OPT_SHORT ? DIR_GRANT_PERMISSIONS : DIR_GRANT_ORDINARY);
-        reply->attr.no_xattrs &= has_lease_option;
+        reply->attr.no_xattrs &= has_lease_option; /* as in grant_attr */
         return;
     case KV_OP_LINK:
         if (!reply->error && request->target.kind == KV_REF_NAME)
@@ -152,6 +158,7 @@ static void grant(struct coherence *coherence, const struct kv_request *request,
             grant_listing(coherence, request, reply);
         return;
     case KV_OP_RENAME:
+        /* The client's kernel moves its dentry to the new name, so that name needs a lease. An exchange moves two. */
         if (!reply->error)
             grant_renamed(coherence, &request->target);
         if (!reply->error && request->options & KV_OPT_EXCHANGE)
@@ -172,18 +179,23 @@ void coherence_hide_leases(struct kv_reply *reply)
 {
     struct kv_entry *entries = (struct kv_entry *)(uintptr_t)reply->entries; /* as in grant_listing */
     struct kv_attr *post_op_attrs = (struct kv_attr *)(uintptr_t)reply->post_op_attrs;
+
+    /* The only lease that an error can carry is that of a missing name. */
     reply->leased = false;
-    for (size_t i = 0; !reply->error && reply->has_post_op && post_op_attrs && i < reply->post_op_count; i++)
-        post_op_attrs[i].leased = false;
-    if (reply->error || (reply->kind != KV_REPLY_ATTR && reply->kind != KV_REPLY_ENTRIES))
+    if (reply->error)
         return;
-    for (size_t i = 0; reply->kind == KV_REPLY_ATTR && i < reply->descendant_count; i++)
-        entries[i].attr.leased = false;
-    if (reply->kind == KV_REPLY_ATTR)
+
+    for (size_t i = 0; reply->has_post_op && post_op_attrs && i < reply->post_op_count; i++)
+        post_op_attrs[i].leased = false;
+
+    if (reply->kind == KV_REPLY_ATTR) {
         reply->attr.leased = false;
-    else if (reply->shape != KV_ENTRY_NAME)
+        for (size_t i = 0; i < reply->descendant_count; i++)
+            entries[i].attr.leased = false;
+    } else if (reply->kind == KV_REPLY_ENTRIES && reply->shape != KV_ENTRY_NAME) { /* bare names have no attributes */
         for (size_t i = 0; i < reply->count; i++)
             entries[i].attr.leased = false;
+    }
 }
 
 void coherence_recall_renamed(struct coherence *coherence, struct lease_client *client, const struct kv_request *rename)

@@ -55,7 +55,7 @@ void inuse_queries_leave(struct inuse_queries *queries, struct inuse_client *cli
     queries->client_count--;
 }
 
-int inuse_queries_add(struct inuse_queries *queries, uint64_t id, uint64_t bytes)
+int inuse_queries_add(struct inuse_queries *queries, uint64_t id, uint64_t bytes, uint64_t cold_bytes)
 {
     struct inuse_batch *open = queries->open ? queries->open : calloc(1, sizeof *open);
     if (!open)
@@ -66,6 +66,8 @@ int inuse_queries_add(struct inuse_queries *queries, uint64_t id, uint64_t bytes
         return rc;
     open->bytes += bytes;
     queries->bytes += bytes;
+    open->cold_bytes += cold_bytes;
+    queries->cold_bytes += cold_bytes;
     return 0;
 }
 
@@ -164,5 +166,6 @@ struct inuse_batch *inuse_queries_next_done(struct inuse_queries *queries, int64
         return NULL;
     STAILQ_REMOVE_HEAD(&queries->sealed, list);
     queries->bytes -= oldest->bytes;
+    queries->cold_bytes -= oldest->cold_bytes;
     return oldest;
 }

@@ -35,6 +35,7 @@ struct inuse_batch {
     uint64_t number;     /* starts at 1 */
     struct buf ids;      /* uint64_t inode ids */
     uint64_t bytes;      /* total memory of the inodes */
+    uint64_t cold_bytes; /* their bytes in a bucket */
     size_t replies_left; /* number of clients that have not replied */
     int64_t since_ms;    /* when it was sealed */
     bool is_aborted;     /* it has timed out early */
@@ -55,6 +56,7 @@ struct inuse_client {
 
 struct inuse_queries {
     uint64_t bytes;       /* memory of the inodes in all unfinished batches */
+    uint64_t cold_bytes;  /* their bytes in a bucket */
     uint64_t last_sealed; /* number of the last sealed batch */
     size_t client_count;
     /* The fields below are private. */
@@ -71,7 +73,7 @@ void inuse_queries_join(struct inuse_queries *queries, struct inuse_client *clie
 void inuse_queries_leave(struct inuse_queries *queries, struct inuse_client *client);
 
 /* Adds an inode to the open batch. Returns -ENOMEM on failure. */
-int inuse_queries_add(struct inuse_queries *queries, uint64_t id, uint64_t bytes);
+int inuse_queries_add(struct inuse_queries *queries, uint64_t id, uint64_t bytes, uint64_t cold_bytes);
 
 static inline bool inuse_queries_has_unsent(const struct inuse_queries *queries) { return queries->open; }
 static inline size_t inuse_batch_count(const struct inuse_batch *batch) { return batch->ids.len / sizeof(uint64_t); }

@@ -40,11 +40,14 @@ static void add_permission_change(struct invalidation_list *list, const struct i
 size_t invalidations_for_effect(const struct effect *effect, struct kv_invalidation *changes)
 {
     struct invalidation_list list = {changes, 0};
+
+    /* A migrating inode is not visible to clients on this shard (effect.h). */
     if (effect->flags & EFFECT_MIGRATING)
         return 0;
+
     switch (effect->kind) {
     case EFFECT_LINK:
-        add_inode(&list, effect->id, false);
+        add_inode(&list, effect->id, false); /* it has a new nlink and ctime */
         add_entry(&list, effect->dir, effect->name);
         break;
     case EFFECT_CREATE:
@@ -74,7 +77,7 @@ size_t invalidations_for_effect(const struct effect *effect, struct kv_invalidat
         add_inode(&list, effect->id, true);
         break;
     case EFFECT_ATTR:
-        if (effect->flags & EFFECT_CLOSED)
+        if (effect->flags & EFFECT_CLOSED) /* changes no attribute, and only reports a close to the change history */
             break;
         add_inode(&list, effect->id, false);
         if (effect->mask & (EFFECT_MODE | EFFECT_UID | EFFECT_GID))
@@ -89,7 +92,9 @@ size_t invalidations_for_effect(const struct effect *effect, struct kv_invalidat
     case EFFECT_RESTORE_TIMES:
     case EFFECT_ALIGN:
     case EFFECT_SLOT_OWNERSHIP:
-        break;
+    case EFFECT_UPLOADED:
+    case EFFECT_DOWNLOADED:
+        break; /* these change only holds, migrating inodes, or the state of the shard */
     }
     return list.count;
 }

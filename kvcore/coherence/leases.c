@@ -5,59 +5,18 @@
 #include "kvcore/base/hash_set.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/coherence/lease_throttle.h"
+#include "kvcore/coherence/leases_internal.h"
 
 #include <stdlib.h>
 #include <xxhash.h>
 
-enum { SLAB_RECORDS = 1024, BUCKETS_FIRST = 1024 };
+enum { BUCKETS_FIRST = 1024 };
 enum { VICTIM_RECORDS = 64 }; /* the largest holder is determined again after this many push-outs */
 enum { PUSH_OUTS_MAX = 4 };   /* for one grant, so that lowering the limit does not stall the node */
-
-/* One holder's leases on one inode and its entries. The record is in an LRU list while it has leases, and then
- * in its holder's list of ended records. */
-struct lease_record {
-    uint64_t inode;
-    struct hash_set *names; /* hashes of the leased entries, if the inode is a directory */
-    uint32_t holder;
-    uint32_t next;         /* next record in the inode chain or the free list */
-    uint32_t previous;     /* in the inode chain; the first record points to the last */
-    uint32_t pair_next;    /* next record in the pair chain */
-    uint32_t newer, older; /* links in the LRU list or the list of ended records */
-    uint32_t holder_next, holder_previous;
-    uint64_t recall_seq : 48; /* sequence number of this record's last recall */
-    bool attributes : 1;
-    bool ended : 1;
-    bool is_dir : 1;             /* has had entry leases */
-    bool is_pending_entry : 1;   /* has no leases; `inode` is the entry_key of a pending entry */
-    bool omits_times : 1;        /* the attribute lease is a permission lease */
-    bool is_traversal : 1;       /* the current or last attribute lease is a traversal lease */
-    bool was_recalled_fully : 1; /* an unacknowledged recall covers more than an entry or a traversal lease's times */
-    bool is_subscription : 1;    /* the current or last attribute lease is only a subscription */
-    bool is_linker : 1;          /* see leases_mark_linker */
-};
-
-/* The first records of two hash chains. */
-struct lease_bucket {
-    uint32_t by_inode; /* the inode chain has all holders of an inode, with the linkers first */
-    uint32_t by_pair;  /* the pair chain is hashed by inode and holder, so it stays short if many share an inode */
-};
-
-static_assert(sizeof(struct lease_record) + sizeof(struct lease_bucket) <= 64, "the memory for one lease");
-
-static struct lease_record *at(const struct leases *leases, uint32_t index)
-{
-    return &leases->slabs[index / SLAB_RECORDS][index % SLAB_RECORDS];
-}
 
 static bool is_abandoned(const struct leases *leases, const struct lease_record *record)
 {
     return leases->abandoned && leases->holders[record->holder]->is_abandoned;
-}
-
-static uint64_t mix(uint64_t id)
-{
-    id = (id ^ id >> 32) * 0x9e3779b97f4a7c15ull;
-    return id ^ id >> 32;
 }
 
 static uint64_t hash_of(const struct leases *leases, struct bytes name)
@@ -72,22 +31,6 @@ static uint64_t entry_key(const struct leases *leases, uint64_t dir, struct byte
 }
 
 /* --- records --- */
-
-static struct lease_bucket *bucket_of(const struct leases *leases, uint64_t key)
-{
-    uint32_t bucket = (uint32_t)mix(key) & (leases->bucket_count - 1);
-    return &leases->buckets[bucket < leases->buckets_used ? bucket : bucket - leases->bucket_count / 2];
-}
-
-static uint32_t *inode_chain(const struct leases *leases, uint64_t inode)
-{
-    return &bucket_of(leases, inode)->by_inode;
-}
-
-static uint32_t *pair_chain(const struct leases *leases, uint64_t inode, uint32_t holder)
-{
-    return &bucket_of(leases, inode + holder * 0x9e3779b97f4a7c15ull)->by_pair;
-}
 
 static inline void inode_chain_insert(struct leases *leases, uint32_t index)
 {
@@ -176,14 +119,6 @@ static bool slab_new(struct leases *leases)
     leases->memory_bytes += SLAB_RECORDS * sizeof **slabs;
     leases->slab_count++;
     return true;
-}
-
-static uint32_t record_find(const struct leases *leases, const struct lease_holder *holder, uint64_t inode)
-{
-    uint32_t index = *pair_chain(leases, inode, holder->index);
-    while (index && (at(leases, index)->inode != inode || at(leases, index)->holder != holder->index))
-        index = at(leases, index)->pair_next;
-    return index;
 }
 
 /* A record is in either an LRU list or a list of ended records, so both lists use the same links. */
@@ -277,6 +212,7 @@ static void record_free(struct leases *leases, uint32_t index)
 
 static void adjust_count(struct leases *leases, struct lease_holder *holder, int delta)
 {
+    CHECK(delta >= 0 || holder->count >= (size_t)-delta); /* a lease that ends twice would wrap the counts around */
     leases->count += (size_t)delta;
     holder->count += (size_t)delta;
 }
@@ -338,11 +274,6 @@ int leases_join(struct leases *leases, struct lease_holder *holder)
     return 0;
 }
 
-static int count_leases(const struct lease_record *record)
-{
-    return record->attributes + (record->names ? (int)record->names->count : 0);
-}
-
 /* Frees up to `max` of the holder's records, and returns their number. */
 static size_t free_records(struct leases *leases, struct lease_holder *holder, size_t max)
 {
@@ -366,6 +297,7 @@ void leases_leave(struct leases *leases, struct lease_holder *holder)
         leases->abandoned = copy;
     } else {
         free_records(leases, holder, SIZE_MAX);
+        CHECK(holder->count == 0); /* push_out would look for a lease that no record has */
     }
     leases->holders[holder->index] = copy;
     holder->count = holder->first = 0;
@@ -729,22 +661,36 @@ void leases_recall_except(struct leases *leases, const struct kv_invalidation *c
 {
     uint64_t hash = kv_invalidation_has_name(change) ? hash_of(leases, change->name) : 0;
     CHECK(change->kind != KV_INVAL_ALL);
+
     for (uint32_t index = *inode_chain(leases, change->id), next; index; index = next) {
         struct lease_record *record = at(leases, index);
-        next = record->next;
-        leases->steps += record->inode == change->id;
-        if (record->inode != change->id || (by && record->holder == by->index) || is_abandoned(leases, record) ||
-            (is_exempt && is_exempt(leases->user, leases->holders[record->holder])))
+        next = record->next; /* the recall may free the record */
+        if (record->inode != change->id)
             continue;
-        if (record_recall(leases, record, change, hash)) {
-            if (change->kind != KV_INVAL_PERMS && !record->is_subscription)
-                lease_throttle_count_recall(leases->throttle,
-                                            throttle_key(leases->holders[record->holder], change->id, hash), now_ms);
-            report_recall(leases, record, change);
-            end_if_empty(leases, index);
-        } else {
+        leases->steps++;
+
+        /* The writer keeps its leases (leases.h), and an abandoned record has no session to notify. */
+        bool is_of_writer = by && record->holder == by->index;
+        if (is_of_writer || is_abandoned(leases, record))
+            continue;
+        if (is_exempt && is_exempt(leases->user, leases->holders[record->holder]))
+            continue;
+
+        /* A holder without the lease may still serve the old state, until it acknowledges an earlier recall. */
+        if (!record_recall(leases, record, change, hash)) {
             report_unacknowledged(leases, record, change);
+            continue;
         }
+
+        /* Throttling keeps writers from waiting for leases that are granted again and again. A change of permissions
+         * ends no entry lease, and no writer waits for a subscription, so neither counts. */
+        if (change->kind != KV_INVAL_PERMS && !record->is_subscription) {
+            uint64_t key = throttle_key(leases->holders[record->holder], change->id, hash);
+            lease_throttle_count_recall(leases->throttle, key, now_ms);
+        }
+
+        report_recall(leases, record, change);
+        end_if_empty(leases, index);
     }
 }
 
@@ -770,7 +716,9 @@ bool leases_acknowledge(struct leases *leases, struct lease_holder *holder, uint
         return false;
     if (recall_seq > holder->acknowledged)
         holder->acknowledged = recall_seq;
-    while (holder->oldest_ended && at(leases, holder->oldest_ended)->recall_seq <= holder->acknowledged)
+    while (holder->oldest_ended && at(leases, holder->oldest_ended)->recall_seq <= holder->acknowledged) {
+        CHECK(count_leases(at(leases, holder->oldest_ended)) == 0); /* a lease would end without a recall */
         record_free(leases, holder->oldest_ended);
+    }
     return true;
 }

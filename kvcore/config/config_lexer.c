@@ -45,6 +45,19 @@ int config_lexer_open(struct config_lexer *lexer, const char *path, struct errms
     return 0;
 }
 
+int config_lexer_open_text(struct config_lexer *lexer, const char *text)
+{
+    struct buf copy = {0};
+    int rc = buf_append(&copy, text, strlen(text) + 1);
+    if (rc < 0)
+        return rc;
+
+    convert_lone_carriage_returns(&copy);
+    *lexer = (struct config_lexer){.text = copy};
+    config_lexer_rewind(lexer);
+    return 0;
+}
+
 void config_lexer_close(struct config_lexer *lexer)
 {
     buf_close(&lexer->text);

@@ -16,8 +16,6 @@
 #include "kvcore/base/buf.h"
 #include "kvcore/base/errmsg.h"
 
-#include <stdbool.h>
-
 #define CONFIG_FILE_BYTES_MAX (1 << 20)
 
 /* Where a value appears. */
@@ -35,6 +33,8 @@ struct config_lexer {
 
 /* Reads a whole file or pipe. On failure there is nothing to close. */
 int config_lexer_open(struct config_lexer *lexer, const char *path, struct errmsg *errmsg);
+/* Likewise for a copy of a file's text. Returns -ENOMEM on failure. */
+int config_lexer_open_text(struct config_lexer *lexer, const char *text);
 void config_lexer_close(struct config_lexer *lexer);
 
 /* Returns to the start of the file. */

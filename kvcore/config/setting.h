@@ -14,12 +14,11 @@
 #include "kvcore/base/buf.h"
 #include "kvcore/base/errmsg.h"
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdio.h>
 
-enum { SETTINGS_MAX = 64 }; /* in one table, counting the included tables */
+enum { SETTINGS_MAX = 80 }; /* in one table, counting the included tables */
 
 enum setting_type {
     SETTING_BOOL,     /* yes or no, into a bool */

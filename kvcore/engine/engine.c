@@ -344,7 +344,9 @@ int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_opti
                               .datadir = {-1},
                               .config = options->config,
                               .history_bytes = options->history_bytes,
-                              .rejects_cluster_copy = options->rejects_cluster_copy,
+                              .rejects_copy = options->rejects_copy,
+                              .has_bucket = options->has_bucket,
+                              .renews_empty_id = options->renews_empty_id,
                               .disk = options->disk,
                               .borrows_disk = options->disk != NULL};
     if (!options->dir && !options->disk)

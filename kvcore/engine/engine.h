@@ -33,12 +33,14 @@ struct engine_options {
     struct disk *disk; /* for tests: a disk to use instead of `dir`; borrowed */
     const char *mode;  /* reported by `info`: "server" or "embedded" */
     struct store_config config;
-    uint32_t lease_ms;         /* lease duration; 0 to grant no leases */
-    uint32_t cache_lease_ms;   /* 0 to offer no cache lease */
-    uint32_t leases_max;       /* 0 for LEASES_DEFAULT */
-    uint64_t history_bytes;    /* size limit of the write history that `watch` reads; 0 for no history */
-    bool is_member;            /* the node belongs to a shard, and its store starts as a replica (engine_role.h) */
-    bool rejects_cluster_copy; /* loading fails if the directory was copied from a cluster node */
+    uint32_t lease_ms;       /* lease duration; 0 to grant no leases */
+    uint32_t cache_lease_ms; /* 0 to offer no cache lease */
+    uint32_t leases_max;     /* 0 for LEASES_DEFAULT */
+    uint64_t history_bytes;  /* size limit of the write history that `watch` reads; 0 for no history */
+    bool is_member;          /* the node belongs to a shard, and its store starts as a replica (engine_role.h) */
+    bool rejects_copy;       /* loading fails if the directory was copied from a cluster node, or has a bucket */
+    bool has_bucket;      /* the caller adds a tier after loading; otherwise loading fails if files are in a bucket */
+    bool renews_empty_id; /* the node is about to enter a shard, so it takes a new id if its store is empty */
 };
 
 /* The state of loading. The recovery thread writes to it until loading has finished. */
@@ -88,7 +90,7 @@ struct engine {
     uint64_t disk_rejections; /* writes rejected because the disk is full or has failed */
     struct disk *disk;        /* NULL if nothing is written to disk */
     struct engine_admission admission;
-    bool borrows_disk, rejects_cluster_copy;
+    bool borrows_disk, rejects_copy, renews_empty_id, has_bucket;
     bool defers_orphans;      /* loading releases no unlinked inode before the loop runs */
     struct aof_writer writer; /* valid if has_writer */
     struct aof *pool_aof;     /* the log while the thread pool opens or closes it */

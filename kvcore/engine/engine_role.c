@@ -324,6 +324,12 @@ int engine_apply(struct engine *engine, uint64_t index)
         role_set_uncommitted(&engine->store.role, false);
     (void)reservations_admit(&engine->reservations, 0); /* so that a promotion need not wait for higher limits */
     snapshots_update_backpressure(&engine->snapshots);
+
+    /* Only the primary deletes objects, and a new one lists them. The version makes an older release reject the log. */
+    struct cold_table *cold = &engine->store.state.tree->cold;
+    cold->released.len = 0;
+    if (cold->was_used)
+        (void)reservations_allow_extents(&engine->reservations);
     return rc;
 }
 
@@ -385,6 +391,8 @@ void engine_demote(struct engine *engine, const char *primary)
     bool was_primary = !engine->store.role.is_replica;
     engine->role.is_member = true;
     engine->writer.builder.is_replaying = true;
+    if (was_primary && engine->role.on_change)
+        engine->role.on_change(engine->role.on_change_user, false);
     if (was_primary)
         end_leases(engine);
     store_become_replica(&engine->store, primary);
@@ -450,6 +458,8 @@ static int promote(struct engine *engine, uint64_t epoch, bool lost, bool scopes
     if (!store->role.is_replica)
         return 0;
     store_become_primary(store);
+    if (engine->role.on_change)
+        engine->role.on_change(engine->role.on_change_user, true);
     engine_start_primary(engine);
     return 0;
 }
@@ -513,5 +523,5 @@ void engine_role_add_info(const struct engine_role *role, struct kv_fields *fiel
 {
     if (role->is_member)
         fields_gauge(fields, "persistence.unapplied_bytes", role->pending_bytes,
-                     "Records that are logged but not yet applied.");
+                     "On a replica, records that are logged but not yet applied.");
 }

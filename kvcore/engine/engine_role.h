@@ -43,8 +43,12 @@ struct engine_role {
     struct pending_records *partial; /* a large record of which partial_bytes have arrived, or NULL */
     size_t partial_bytes;
     struct offset_entry truncation_entry; /* during engine_truncate: where to start reading the log */
+    uint64_t bucket_epoch, bucket_hash;   /* see struct ack; the owner of the engine sets them */
     void (*on_log)(void *user);
     void *on_log_user;
+    /* If set, called when the store has become the primary, and when it is about to become a replica. */
+    void (*on_change)(void *user, bool is_primary);
+    void *on_change_user;
     uv_prepare_t notifier; /* active while a call of on_log is pending */
 };
 

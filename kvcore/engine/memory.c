@@ -4,10 +4,17 @@
 #include "kvcore/engine/heap.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/store/exec/allowance.h"
+#include "kvcore/store/exec/store_tier.h"
 
 #include <errno.h>
 
 enum { SHRINK_SLICE_NS = 2000000, SLICE_PAUSE_MS = 1, SHRINK_RETRY_MS = 100 };
+
+/* Returns the memory of the store's data, including the copies of objects in a bucket. */
+static uint64_t data_bytes(const struct store *store)
+{
+    return store_memory_used(store) + (store->tier ? store->tier->buffer_bytes : 0);
+}
 
 static void read_limits(struct memory *memory, uint64_t used)
 {
@@ -45,7 +52,7 @@ uint64_t memory_open(struct memory *memory, uint64_t configured_bytes)
 
 static void update_limit(struct memory *memory)
 {
-    read_limits(memory, store_used(memory->store));
+    read_limits(memory, data_bytes(memory->store));
     memory->store->options.system_bytes = memory->budget.limit_bytes;
     if (!memory->is_configured)
         memory->store->options.memory_bytes_max = memory->budget.data_bytes;
@@ -97,6 +104,23 @@ static bool shrink_limits(struct store *store)
     return rc == -EINPROGRESS;
 }
 
+/* Logs that eviction has left the store above its limit: once a minute, or immediately after a change of settings. */
+static void log_excess(struct memory *memory)
+{
+    const struct store *store = memory->store;
+    uint64_t now_ms = uv_now(memory->timer.loop);
+    if (now_ms < memory->next_excess_log_ms)
+        return;
+    memory->next_excess_log_ms = now_ms + MEMORY_LOG_INTERVAL_MS;
+
+    bool is_in_bucket = store->tier && store_tier_excess_bytes(store) > 0;
+    log_warning("the store uses %llu bytes, more than its limit of %llu, and can evict nothing under %s: %s",
+                (unsigned long long)(is_in_bucket ? store_size(store) : store_used(store)),
+                (unsigned long long)(is_in_bucket ? store_max_size(store) : store_limit(store)),
+                evict_policy_names[store->evict.policy],
+                is_in_bucket ? store_tier_advice(store) : "delete files, or raise maxmemory");
+}
+
 /* Evicts for one time slice, and returns the delay before the next. A replica applies its primary's evictions, and
  * starts its own only if it is promoted. */
 static uint64_t shrink(struct memory *memory)
@@ -113,10 +137,7 @@ static uint64_t shrink(struct memory *memory)
         return rc == -EINPROGRESS ? SLICE_PAUSE_MS : SHRINK_RETRY_MS;
     memory->is_shrinking = false;
     if (store_used(store) > store_limit(store))
-        log_warning("the store uses %llu bytes, more than its limit of %llu, and can evict nothing under %s: delete "
-                    "files, or raise maxmemory",
-                    (unsigned long long)store_used(store), (unsigned long long)store_limit(store),
-                    evict_policy_names[store->evict.policy]);
+        log_excess(memory);
     return MEMORY_POLL_MS;
 }
 
@@ -126,7 +147,10 @@ static bool has_outgrown_limit(const struct memory *memory)
     uint64_t used = store_used(store), limit = store_limit(store);
     if (store->evict.policy == EVICT_NONE || store->evict.exhausted)
         return false; /* nothing can be evicted */
-    bool has_grown = store->last_write && used > memory->last_used;
+
+    /* Files that share chunks get separate objects, so uploads can exceed max-size while the memory shrinks. */
+    bool has_grown = store->last_write && data_bytes(store) > memory->last_used;
+    has_grown |= store->tier && store_tier_excess_bytes(store) > 0;
     return has_grown && used > limit + allowance_attribute_bytes(store->options.memory_bytes_max);
 }
 
@@ -151,14 +175,20 @@ static void on_timer(uv_timer_t *timer)
     uv_timer_start(timer, on_timer, delay_ms, 0);
 }
 
+void memory_shrink(struct memory *memory)
+{
+    memory->is_shrinking = true;
+    uv_timer_start(&memory->timer, on_timer, 0, 0);
+}
+
 void memory_configure(struct memory *memory, uint64_t configured_bytes, enum evict_policy policy)
 {
     struct store *store = memory->store;
-    store->options.memory_bytes_max = choose_limit(memory, configured_bytes, store_used(store));
+    store->options.memory_bytes_max = choose_limit(memory, configured_bytes, data_bytes(store));
     store->options.eviction = policy;
     evict_set_policy(&store->evict, policy);
-    memory->is_shrinking = true;
-    uv_timer_start(&memory->timer, on_timer, 0, 0);
+    memory->next_excess_log_ms = 0;
+    memory_shrink(memory);
 }
 
 void memory_begin(struct memory *memory, uv_loop_t *loop, struct store *store)
@@ -185,7 +215,7 @@ void memory_track(struct memory *memory)
     if (change < CHANGE_BYTES_MIN)
         return;
     memory->tracked_bytes = bytes;
-    uint64_t used = store_used(memory->store), half = memory->store->options.memory_bytes_max / 2;
+    uint64_t used = data_bytes(memory->store), half = memory->store->options.memory_bytes_max / 2;
     bool tight = used > (memory->tight ? half / 4 * 3 : half);
     if (tight != memory->tight)
         heap_set_tight(memory->tight = tight);

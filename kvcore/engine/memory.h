@@ -19,15 +19,16 @@ enum { MEMORY_STEP_BYTES = 8 << 20, MEMORY_POLL_MS = 1000, MEMORY_LOG_INTERVAL_M
 
 struct memory {
     struct store *store;
-    bool is_configured;         /* the user has set maxmemory */
-    bool is_shrinking;          /* the store may be above its limit */
-    bool tight;                 /* memory usage is so high that freed memory must be returned quickly */
-    uint64_t last_used;         /* memory usage at the last check */
-    uint64_t tracked_bytes;     /* the tree's memory when memory_track last reacted */
-    uint64_t next_poll_ms;      /* when the limits are read next */
-    uint64_t logged_rejections; /* number of rejected writes already logged */
-    int64_t logged_ms;          /* when they were last logged, or 0 */
-    const char *logged_advice;  /* the advice in that log message */
+    bool is_configured;          /* the user has set maxmemory */
+    bool is_shrinking;           /* the store may be above its limit */
+    bool tight;                  /* memory usage is so high that freed memory must be returned quickly */
+    uint64_t last_used;          /* memory usage at the last check */
+    uint64_t tracked_bytes;      /* the tree's memory when memory_track last reacted */
+    uint64_t next_poll_ms;       /* when the limits are read next */
+    uint64_t logged_rejections;  /* number of rejected writes already logged */
+    int64_t logged_ms;           /* when they were last logged, or 0 */
+    const char *logged_advice;   /* the advice in that log message */
+    uint64_t next_excess_log_ms; /* when an excess that cannot be evicted may be logged again */
     struct memory_limit limit;
     struct memory_budget budget; /* result of the last check */
     struct defragmenter defragmenter;
@@ -40,6 +41,8 @@ uint64_t memory_open(struct memory *memory, uint64_t configured_bytes);
 void memory_begin(struct memory *memory, uv_loop_t *loop, struct store *store);
 /* Changes maxmemory (0: not set) and the eviction policy. */
 void memory_configure(struct memory *memory, uint64_t configured_bytes, enum evict_policy policy);
+/* Evicts in the background until the store is within its limits. */
+void memory_shrink(struct memory *memory);
 /* Closes the timer. The struct may be freed once the loop has closed another handle after this call. */
 void memory_end(struct memory *memory);
 

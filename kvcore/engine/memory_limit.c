@@ -2,10 +2,10 @@
 #include "kvcore/store/exec/allowance.h"
 
 #include <assert.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 static_assert(MEMORY_PATH_BYTES == 1024, "the scanf formats below assume this length");
@@ -117,8 +117,9 @@ uint64_t memory_share(uint64_t bytes)
 
 /* The arguments of one memory_limit_read. */
 struct limit_scan {
-    uint64_t used_bytes; /* memory used by the store's data */
-    uint64_t own_bytes;  /* resident memory of this process */
+    uint64_t used_bytes;             /* memory used by the store's data */
+    uint64_t own_bytes;              /* resident memory of this process */
+    uint64_t reclaimable_slab_bytes; /* the kernel's dentries, inodes and similar caches, on the whole machine */
     struct memory_budget *budget;
 };
 
@@ -138,23 +139,38 @@ static void apply_limit(const struct limit_scan *scan, uint64_t limit_bytes, uin
     }
 }
 
+/* Returns the memory that a cgroup uses, without the caches that the kernel frees when memory is needed. */
+static uint64_t read_group_usage(const struct limit_scan *scan, const char *group, bool is_v2)
+{
+    char path[TEXT_BYTES], stat[FILE_BYTES];
+    uint64_t usage = read_number(group, is_v2 ? "memory.current" : "memory.usage_in_bytes");
+    snprintf(path, sizeof path, "%s/memory.stat", group);
+    if (usage == UINT64_MAX || !read_text(path, stat))
+        return 0;
+
+    if (is_v2) {
+        uint64_t page_cache = number_of(stat, "inactive_file") + number_of(stat, "active_file");
+        return less(usage, page_cache + number_of(stat, "slab_reclaimable"));
+    }
+
+    /* Version 1 has one figure for all kernel memory, which includes page tables and pipes. The reclaimable part
+     * cannot exceed that of the machine. */
+    uint64_t page_cache = number_of(stat, "total_inactive_file") + number_of(stat, "total_active_file");
+    uint64_t kernel = read_number(group, "memory.kmem.usage_in_bytes");
+    uint64_t slab = kernel == UINT64_MAX ? 0 : MIN(kernel, scan->reclaimable_slab_bytes);
+    return less(usage, page_cache + slab);
+}
+
 static void apply_group(const struct limit_scan *scan, const char *group, bool is_v2)
 {
     static const char *const names[] = {"memory.limit_in_bytes", "memory.max", "memory.high"};
-    char path[TEXT_BYTES], stat[FILE_BYTES];
+    char path[TEXT_BYTES];
     for (int i = is_v2 ? 1 : 0; i < (is_v2 ? 3 : 1); i++) {
         uint64_t limit = read_number(group, names[i]);
         if (limit == UINT64_MAX)
             continue;
-        uint64_t taken = read_number(group, is_v2 ? "memory.current" : "memory.usage_in_bytes");
-        snprintf(path, sizeof path, "%s/memory.stat", group);
-        if (taken == UINT64_MAX || !read_text(path, stat))
-            taken = 0;
-        else /* the kernel frees the page cache when memory is needed */
-            taken = less(taken, number_of(stat, is_v2 ? "inactive_file" : "total_inactive_file") +
-                                    number_of(stat, is_v2 ? "active_file" : "total_active_file"));
         snprintf(path, sizeof path, "%s/%s", group, names[i]);
-        apply_limit(scan, limit, taken, path);
+        apply_limit(scan, limit, read_group_usage(scan, group, is_v2), path);
     }
 }
 
@@ -192,6 +208,7 @@ void memory_limit_read(const struct memory_limit *limit, uint64_t used_bytes, st
     if (read_text(path, text) && number_of(text, "MemTotal")) {
         total = number_of(text, "MemTotal") * 1024;
         taken = less(total, number_of(text, "MemAvailable") * 1024);
+        scan.reclaimable_slab_bytes = number_of(text, "SReclaimable") * 1024;
     }
     apply_limit(&scan, total, taken, "machine");
     snprintf(path, sizeof path, "%s/proc/self/cgroup", limit->path_prefix);

@@ -19,6 +19,12 @@ int startup_identify(struct engine_loading *loading, struct disk *disk)
     return 0;
 }
 
+void startup_renew_empty_id(struct engine_loading *loading)
+{
+    if (loading->recovery.tree->inode_count == 1 && !loading->state.ownership.map)
+        loading->conf.node_id = random_nonzero();
+}
+
 static struct initial_state initial_state_of(const struct tree *tree)
 {
     const struct inode *root = tree->root;

@@ -202,7 +202,7 @@ void http_server_add_info(const struct http_server *server, struct kv_fields *fi
         return;
     fields_text(fields, "http.url", "%s", server->url);
     fields_gauge(fields, "http.connections", server->request_count, "Open HTTP connections.");
-    fields_counter(fields, "http.requests", server->received, "HTTP requests received.");
+    fields_counter(fields, "http.requests", server->received, "Well-formed HTTP requests received.");
     fields_counter(fields, "http.denied", server->denied, "HTTP requests rejected for their login, TLS or Host.");
     fields_counter(fields, "http.dropped", server->dropped, "HTTP connections closed at a limit or timeout.");
 }

@@ -1,6 +1,8 @@
 #include "kvcore/kvcored/config.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/bucket/s3/bucket_s3.h"
+#include "kvcore/bucket/s3/s3_http.h"
 #include "kvcore/config/command_line.h"
 #include "kvcore/net/listeners.h"
 #include "kvcore/os/daemon.h"
@@ -14,8 +16,10 @@
 
 #include <ctype.h>
 #include <errno.h>
+#include <libgen.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 /* --- the settings ------------------------------------------------------------------------------------------------- */
 
@@ -65,6 +69,36 @@ static int parse_min_in_sync(const struct setting_input *input, struct errmsg *e
     return setting_parse(input, errmsg);
 }
 
+/* These values are logged and shown, so a secret in one must be rejected before it is stored. */
+static int parse_bucket(const struct setting_input *input, struct errmsg *errmsg)
+{
+    int rc = strstr(input->text, "://") ? s3_check_url(input->text, errmsg) : 0;
+    return rc < 0 ? rc : setting_parse(input, errmsg);
+}
+
+static int parse_s3_endpoint(const struct setting_input *input, struct errmsg *errmsg)
+{
+    int rc = input->text[0] ? s3_check_endpoint(input->text, errmsg) : 0;
+    return rc < 0 ? rc : setting_parse(input, errmsg);
+}
+
+static int parse_s3_region(const struct setting_input *input, struct errmsg *errmsg)
+{
+    int rc = s3_check_region(input->text, errmsg);
+    return rc < 0 ? rc : setting_parse(input, errmsg);
+}
+
+static int parse_s3_credentials(const struct setting_input *input, struct errmsg *errmsg)
+{
+    bool looks_like_key = input->text[0] != '/' && strpbrk(input->text, ":=");
+    if (looks_like_key)
+        return errmsg_set(errmsg, -EINVAL, "s3-credentials takes the path of a file, not the key itself");
+    return setting_parse(input, errmsg);
+}
+
+static const char *const s3_addressing_names[] = {
+    [S3_ADDRESSING_AUTO] = "auto", [S3_ADDRESSING_PATH] = "path", [S3_ADDRESSING_HOST] = "host", NULL};
+
 /* A mount's safety margin is a fifth of the cache lease, and must cover a kernel timeout that starts 100 ms late. */
 enum { CACHE_LEASE_MS_MIN = 500 };
 /* One listing must fit into the lease table, and its records have 32-bit indexes. */
@@ -84,6 +118,20 @@ static const struct setting rows[] = {
     {"http", SETTING_INCLUDE, FIELD(http), .table = &http_settings_table},
     {"auth", SETTING_INCLUDE, FIELD(auth), .table = &auth_member_table},
     {"store", SETTING_INCLUDE, FIELD(store), .table = &store_config_table},
+    {"bucket", SETTING_STRING, FIELD(bucket), .parse = parse_bucket, .flags = SETTING_LIVE, .placeholder = "LOCATION",
+     .help = "let a cache outgrow its memory, by keeping most contents in this directory or s3://BUCKET/PREFIX"},
+    {"max-size", SETTING_SIZE, FIELD(size_bytes_max), .flags = SETTING_LIVE,
+     .help = "with a bucket: the limit for the whole cache, such as 200gb"},
+    {"s3-endpoint", SETTING_STRING, FIELD(s3.endpoint), .parse = parse_s3_endpoint, .flags = SETTING_LIVE,
+     .placeholder = "URL", .help = "the S3 server, as https://HOST[:PORT]"},
+    {"s3-region", SETTING_STRING, FIELD(s3.region), .parse = parse_s3_region, .initial_text = "us-east-1",
+     .flags = SETTING_LIVE, .placeholder = "REGION", .help = "the region of the S3 bucket"},
+    {"s3-credentials", SETTING_PATH, FIELD(s3.credentials), .parse = parse_s3_credentials, .flags = SETTING_LIVE,
+     .help = "the file with the key for S3, in the format of ~/.aws/credentials"},
+    {"s3-ca-file", SETTING_PATH, FIELD(s3.ca_file), .flags = SETTING_LIVE,
+     .help = "verify the S3 server with the CAs in this file, instead of the system's"},
+    {"s3-addressing", SETTING_ENUM, FIELD(s3.addressing), .choices = s3_addressing_names, .flags = SETTING_LIVE,
+     .help = "whether the S3 bucket's name goes into the path or the host name of a request"},
     {"io-uring", SETTING_TRISTATE, FIELD(io_uring),
      .help = "send the replies to many clients with one system call, if the kernel allows it (default yes)"},
     {"busy-poll", SETTING_TRISTATE, FIELD(busy_poll),
@@ -324,7 +372,7 @@ static bool find_duplicate_member(const struct config *config, bool ignores_case
 
 static int check_members(const struct config *config, struct errmsg *errmsg)
 {
-    _Static_assert((int)ADDRESS_NODES_MAX <= (int)SHARD_MEMBERS_MAX, "every listed node becomes a member");
+    static_assert((int)ADDRESS_NODES_MAX <= (int)SHARD_MEMBERS_MAX, "every listed node becomes a member");
     if (!strchr(config->members, ','))
         return errmsg_set(errmsg, -EINVAL, "members needs at least two nodes, and three for a failover");
     char name[MEMBER_ADDRESS_BYTES];
@@ -351,7 +399,51 @@ static int check_members(const struct config *config, struct errmsg *errmsg)
     return check_log(config, "members", errmsg);
 }
 
-int config_check(const struct config *config, struct errmsg *errmsg)
+static int check_s3(const struct config *config, struct errmsg *errmsg)
+{
+    if (!config->s3.credentials[0])
+        return errmsg_set(errmsg, -EINVAL,
+                          "a bucket in S3 needs a key: set s3-credentials to a file with aws_access_key_id and "
+                          "aws_secret_access_key");
+
+    struct s3_address address;
+    return s3_address_init(&address, config->bucket, &config->s3, 0, errmsg);
+}
+
+static int check_bucket(const struct config *config, struct errmsg *errmsg)
+{
+    if (!config->bucket[0] && config->size_bytes_max)
+        return errmsg_set(
+            errmsg, -EINVAL,
+            "max-size needs a bucket: set bucket to a directory or to s3://BUCKET/PREFIX, or use maxmemory instead");
+    if (!config->bucket[0])
+        return 0;
+
+    if (config->bucket[0] == '~')
+        return errmsg_set(errmsg, -EINVAL, "bucket starts with ~, which only a shell expands: write the full path");
+    if (config->size_bytes_max && config->size_bytes_max < MEMORY_BYTES_MIN)
+        return errmsg_set(errmsg, -EINVAL, "max-size must be at least 1mb; a number without a unit means bytes");
+    if (!config->size_bytes_max)
+        return errmsg_set(errmsg, -EINVAL, "bucket needs a limit for the whole cache: set max-size, such as 200gb");
+
+    /* A lost object must be no worse than an eviction. volatile-ttl never evicts a file without a time to live. */
+    if (config->store.eviction != EVICT_LRU && config->store.eviction != EVICT_LFU)
+        return errmsg_set(errmsg, -EINVAL,
+                          "only a cache can have a bucket: set maxmemory-policy to allkeys-lru or allkeys-lfu");
+
+    if (!config->dir[0] || !persistence_logs(config->store.persistence))
+        return errmsg_set(
+            errmsg, -EINVAL,
+            "bucket needs a log, which records where each file is: set dir, and a persistence that includes log");
+
+    /* An existing shard may be the last one of its cluster. */
+    if (config->members[0] && config->first_shard == TRISTATE_NO && !replication_has_shard_file(config->dir))
+        return errmsg_set(errmsg, -EINVAL,
+                          "only a store with one shard can have a bucket: remove first-shard, or bucket and max-size");
+    return s3_is_url(config->bucket) ? check_s3(config, errmsg) : 0;
+}
+
+int config_check_except_bucket(const struct config *config, struct errmsg *errmsg)
 {
     int rc = auth_config_check(&config->auth, false, errmsg);
     if (rc == 0)
@@ -373,10 +465,20 @@ int config_check(const struct config *config, struct errmsg *errmsg)
     return rc;
 }
 
+int config_check(const struct config *config, struct errmsg *errmsg)
+{
+    int rc = check_bucket(config, errmsg);
+    return rc < 0 ? rc : config_check_except_bucket(config, errmsg);
+}
+
 void config_warn(const struct config *config)
 {
     char name[MEMBER_ADDRESS_BYTES];
     store_config_warn(&config->store, config->dir[0]);
+    if (config->bucket[0] && config->size_bytes_max <= config->store.memory_bytes_max)
+        log_warning("max-size is not above maxmemory, so all files stay in memory and the bucket is emptied");
+    if (config->s3.ca_file[0] && strncmp(config->s3.endpoint, "http://", strlen("http://")) == 0)
+        log_warning("s3-ca-file has no effect without TLS: write https:// in s3-endpoint");
     if (find_duplicate_member(config, true, name))
         log_warning(LISTED_IN_TWO_CASES, name);
     if (config->first_shard != TRISTATE_UNSET && !config->members[0])
@@ -386,6 +488,41 @@ void config_warn(const struct config *config)
     if (config->cache_lease_ms > config->lease_ms && config->cache_lease_ms != CACHE_LEASE_MS_DEFAULT)
         log_warning("cache-lease %gs has no effect beyond lease, which is %gs; a number without a unit means seconds",
                     config->cache_lease_ms / 1000.0, config->lease_ms / 1000.0);
+}
+
+static bool is_at_or_above(const char *dir, const char *path)
+{
+    size_t len = strlen(dir);
+    return strncmp(dir, path, len) == 0 && (path[len] == '/' || path[len] == '\0');
+}
+
+int config_check_bucket_directory(const struct config *config, struct errmsg *errmsg)
+{
+    char copy[sizeof config->bucket];
+    const char *parent = dirname(memcpy(copy, config->bucket, sizeof copy));
+
+    /* The node creates the data directory with its parents. The bucket's parent may be on a disk that is unmounted. */
+    if (access(parent, F_OK) < 0 && errno == ENOENT && !is_at_or_above(parent, config->dir))
+        return errmsg_set(errmsg, -ENOENT,
+                          "cannot create the bucket '%s', because its parent does not exist: create that directory, "
+                          "or mount its disk",
+                          config->bucket);
+    return daemon_check_directory(config->bucket, errmsg);
+}
+
+/* Root checks the configuration for the service's user, and an NFS server usually gives root no access. */
+static int check_directory_as_caller(const struct config *config, struct errmsg *errmsg)
+{
+    int rc = config_check_bucket_directory(config, errmsg);
+    return rc == -EACCES && geteuid() == 0 ? 0 : rc;
+}
+
+static int check_bucket_files(const struct config *config, struct errmsg *errmsg)
+{
+    if (!s3_is_url(config->bucket))
+        return check_directory_as_caller(config, errmsg);
+    int rc = bucket_s3_check_files(&config->s3, errmsg);
+    return rc < 0 ? rc : s3_http_load(errmsg);
 }
 
 int config_check_files(const struct config *config, struct errmsg *errmsg)
@@ -399,6 +536,8 @@ int config_check_files(const struct config *config, struct errmsg *errmsg)
         rc = daemon_check_directory(config->dir, errmsg);
     if (rc == 0 && config->dir[0] && replication_has_shard_file(config->dir))
         rc = check_log(config, "a shard member", errmsg);
+    if (rc == 0 && config->bucket[0])
+        rc = check_bucket_files(config, errmsg);
     if (rc == 0 && config->sentinel[0])
         rc = embedded_sentinel_check(config->sentinel, config->dir, &config->auth, errmsg);
     return rc;

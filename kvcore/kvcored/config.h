@@ -4,6 +4,7 @@
 
 #include "kvcore/auth/auth_config.h"
 #include "kvcore/base/log.h"
+#include "kvcore/bucket/s3/s3_address.h"
 #include "kvcore/config/config_file.h"
 #include "kvcore/engine/store_config.h"
 #include "kvcore/http/settings.h"
@@ -23,6 +24,9 @@ struct config {
     struct http_settings http;
     uint32_t connections_max;
     struct store_config store;
+    char bucket[4096];       /* the directory or s3:// URL for the cold bytes of a cache, or "" */
+    uint64_t size_bytes_max; /* of a cache with a bucket; 0 without one */
+    struct s3_settings s3;
     uint32_t lease_ms, cache_lease_ms, leases_max;
     uint64_t history_bytes;              /* 0 disables the history */
     char replica_of[REPLICA_OF_BYTES];   /* comma-separated HOST:PORT of a shard's members, or "" */
@@ -67,9 +71,14 @@ void config_set_default_min_in_sync(struct config *config, uint32_t member_count
 /* Validates the settings as a whole. Returns -EACCES if other hosts could reach the node without a password, or -EINVAL
  * if the settings are inconsistent or the node could not be a member of the shard that they name. */
 int config_check(const struct config *config, struct errmsg *errmsg);
+/* Omits the rules for a bucket, whose settings are valid only together. */
+int config_check_except_bucket(const struct config *config, struct errmsg *errmsg);
 
 /* Logs a warning for each setting that has no effect without another one. */
 void config_warn(const struct config *config);
+
+/* Checks that the node could create the directory `bucket`, or write to it. */
+int config_check_bucket_directory(const struct config *config, struct errmsg *errmsg);
 
 /* Checks the files, directories and addresses that the settings name, without listening or modifying anything. */
 int config_check_files(const struct config *config, struct errmsg *errmsg);

@@ -2,6 +2,7 @@
 
 #include "kvcore/os/clock.h"
 #include "kvcore/os/random.h"
+#include "kvcore/topology/readiness.h"
 #include "kvcore/topology/sentinel_count.h"
 
 #include <stdio.h>
@@ -209,6 +210,8 @@ static void end_round(struct formation_io *io, const char *error)
     struct errmsg status;
     if (is_closing(io))
         return;
+    if (io->probe_error[0] && !io->formation.own.cluster)
+        error = io->probe_error;
     errmsg_set(&status, 0, "%s%s%s", io->step.text, error[0] ? ": " : "", error);
     suspension_set_reason(&io->replication->suspension, status.text);
     int64_t now_ms = clock_now_ms();
@@ -399,10 +402,38 @@ static void set_name(struct formation_io *io, const char *name)
         primary_link_abort(link, -ECONNRESET, "this node reconnects to announce its new name");
 }
 
+static void on_probe_reply(void *user, const struct kv_reply *reply)
+{
+    struct formation_io *io = user;
+    io->probe_error[0] = '\0';
+    if (reply->error == -ETIMEDOUT || reply->error == -ECONNREFUSED)
+        snprintf(io->probe_error, sizeof io->probe_error, READINESS_CANNOT_REACH "%.200s", io->probed_address);
+    else
+        io->probed++;
+    io->probed_address[0] = '\0';
+}
+
+/* A blocked port shows only as a step that never ends, often on another member. Until the store has formed, the node
+ * therefore pings the other sentinels in turn, and stays with one that does not reply. The plan ignores the result. */
+static void probe_sentinel(struct formation_io *io)
+{
+    const struct formation *formation = &io->formation;
+    const struct formation_report *report = &formation->reports[io->probed % formation->count];
+    if (io->probed_address[0] || formation->own.cluster)
+        return;
+
+    bool is_other = report->sentinel[0] && report->process != formation->own.process;
+    memcpy(io->probed_address, report->sentinel, sizeof io->probed_address);
+    if (!is_other || peers_call(&io->replication->peers, report->sentinel, &(struct kv_request){.op = KV_OP_PING},
+                                CALL_TIMEOUT_MS, on_probe_reply, io) < 0)
+        on_probe_reply(io, &(struct kv_reply){0});
+}
+
 static void run_step(struct formation_io *io)
 {
     observe_self(io);
     formation_plan(&io->formation, &io->step);
+    probe_sentinel(io);
     if (io->is_unmanaged && io->formation.own.cluster)
         set_unmanaged(io, false);
     if (io->step.action == FORMATION_DONE || io->formation.own.can_vote)

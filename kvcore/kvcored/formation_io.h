@@ -29,6 +29,9 @@ struct formation_io {
     struct sentinel_group group; /* of this node's sentinel */
     uv_timer_t timer;
     unsigned pending_queries, enroll_attempts;
+    unsigned probed;                           /* the member whose sentinel is pinged; see probe_sentinel */
+    char probed_address[MEMBER_ADDRESS_BYTES]; /* "" unless a ping is in flight */
+    char probe_error[ERROR_TEXT_BYTES];
     char last_step[ERROR_TEXT_BYTES];
     int64_t start_ms, step_ms; /* when the data was loaded, and when last_step or was_blocked changed */
     int64_t log_due_ms;

@@ -8,17 +8,21 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/base/version.h"
+#include "kvcore/bucket/s3/bucket_s3.h"
+#include "kvcore/config/credential.h"
 #include "kvcore/config/live_config.h"
 #include "kvcore/engine/datadir.h"
 #include "kvcore/engine/engine.h"
 #include "kvcore/kvcored/config.h"
 #include "kvcore/kvcored/formation_io.h"
 #include "kvcore/kvcored/saved_io.h"
+#include "kvcore/kvcored/tier_io.h"
 #include "kvcore/net/busy_poll.h"
 #include "kvcore/os/daemon.h"
 #include "kvcore/page/page.h"
 #include "kvcore/server/server.h"
 #include "kvcore/store/ops/status.h"
+#include "kvcore/tls/tls.h"
 #include "replica/migrate/migrator_io.h"
 #include "sentinel/hosted_sentinel.h"
 
@@ -44,6 +48,7 @@ struct kvcored {
     struct store_info_source http_info, dump_info;
     struct replication replication;
     struct migrator_io *migrator; /* NULL until the data is loaded */
+    struct tier_io *tier;         /* likewise */
     struct daemon_signals signals;
     struct hosted_sentinel *sentinel;
     struct store_info_source sentinel_info;
@@ -72,6 +77,8 @@ static void on_server_closed(void *user)
 {
     struct kvcored *daemon = user;
     daemon->server = NULL;
+    tier_io_free(daemon->tier);
+    daemon->tier = NULL;
     migrator_io_free(daemon->migrator, on_migrator_closed, daemon);
 }
 
@@ -138,6 +145,10 @@ static void on_loaded(void *user, int rc, const char *error)
     struct errmsg errmsg = {0};
     if (rc == 0)
         server_use_aof_writer(daemon->server, engine_aof_writer(&daemon->engine));
+
+    /* Replication may promote the node at once, and a primary must serve cold files. */
+    if (rc == 0)
+        rc = tier_io_new(&daemon->replication, &daemon->config, &daemon->tier, &errmsg);
     if (rc == 0)
         rc = replication_start(&daemon->replication, &errmsg);
     if (rc == 0)
@@ -148,6 +159,7 @@ static void on_loaded(void *user, int rc, const char *error)
         errmsg_set(&errmsg, rc, "%s", error_text(rc));
     if (rc == 0)
         return;
+
     log_print(STDERR_FILENO, "kvcored: %s\n", errmsg.text[0] ? errmsg.text : error);
     daemon->exit_code = 1;
     stop(daemon);
@@ -376,11 +388,55 @@ static int open_replication(struct kvcored *daemon, const struct config *config)
     return rc;
 }
 
+/* Only for a running node. A start accepts any bucket, because an outage must not stop the files in memory. */
+static int check_new_bucket(const struct config *config, struct errmsg *errmsg)
+{
+    const char *path = config->bucket;
+    if (path[0] != '/') /* the client does not know the node's working directory */
+        return errmsg_set(errmsg, -EINVAL, "bucket needs an absolute path on the server, not '%s'", path);
+
+    int rc = config_check_bucket_directory(config, errmsg);
+    if (rc < 0 && getenv("INVOCATION_ID")) /* systemd sets it */
+        errmsg_append(errmsg, "; the packaged service may write only below /var/lib/kvfs. For another directory, use "
+                              "`kv setup init --bucket`; see BUCKETS in kv-setup(1)");
+    return rc;
+}
+
+/* Another endpoint or key may lead to the same objects. If it does not, `owner` is missing, and nothing is lost. */
+static int check_s3_change(const struct s3_settings *running, const struct s3_settings *proposed, struct errmsg *errmsg)
+{
+    return s3_settings_equal(running, proposed) ? 0 : bucket_s3_check_files(proposed, errmsg);
+}
+
+static int check_bucket_change(const struct kvcored *daemon, const struct config *config, struct errmsg *errmsg)
+{
+    if (strcmp(config->bucket, daemon->config.bucket) == 0)
+        return s3_is_url(config->bucket) ? check_s3_change(&daemon->config.s3, &config->s3, errmsg) : 0;
+    if (!daemon->tier)
+        return errmsg_set(errmsg, -EINVAL, "bucket cannot change while the node loads its data; try again soon");
+
+    /* A setting that does not lead to the store's objects can be corrected. */
+    bool abandons_objects = !config->bucket[0] || tier_io_is_confirmed(daemon->tier);
+    if (abandons_objects && !tier_io_is_empty(daemon->tier))
+        return errmsg_set(errmsg, -EINVAL,
+                          "the bucket still has files: lower max-size to maxmemory, and wait until `kv info bucket` "
+                          "shows no objects. To move the objects instead, stop the node");
+    if (!config->bucket[0])
+        return 0;
+
+    const struct slot_map *map = daemon->engine.store.state.ownership.map;
+    if (map && map->shard_count > 1)
+        return errmsg_set(errmsg, -EINVAL, "only a store with one shard can have a bucket");
+    return s3_is_url(config->bucket) ? bucket_s3_check_files(&config->s3, errmsg) : check_new_bucket(config, errmsg);
+}
+
 static int check_config(void *user, const void *proposed, struct errmsg *errmsg)
 {
     const struct kvcored *daemon = user;
     const struct config *config = proposed;
     int rc = config_check(config, errmsg);
+    if (rc == 0)
+        rc = check_bucket_change(daemon, config, errmsg);
     return rc < 0 ? rc : auth_config_check_change(&daemon->config.auth, &config->auth, errmsg);
 }
 
@@ -388,10 +444,18 @@ static int load_config(void *user, void *ret_config, struct errmsg *errmsg)
 {
     struct kvcored *daemon = user;
     int rc = config_reload(ret_config, daemon->argc, daemon->argv, &daemon->config, errmsg);
+
+    /* The bucket's rules and the comparison with the running settings follow later, with the saved values. */
     if (rc == 0)
-        rc = check_config(daemon, ret_config, errmsg);
+        rc = config_check_except_bucket(ret_config, errmsg);
+    if (rc == 0)
+        rc = credential_check_current(daemon->config.s3.credentials, errmsg);
     if (rc == 0)
         saved_io_reload(&daemon->saved, ret_config);
+
+    /* The file with the bucket's key may have changed, and `kv setup apply` waits for the result. */
+    if (rc == 0 && daemon->tier)
+        tier_io_recheck(daemon->tier);
     return rc;
 }
 
@@ -402,6 +466,8 @@ static void apply_config(void *user)
     log_set_level(config->log_level);
     passwords_set(&daemon->passwords, config->auth.password, config->auth.second_password);
     engine_configure(&daemon->engine, &config->store);
+    if (daemon->tier)
+        tier_io_configure(daemon->tier);
     replication_apply_durability(&daemon->replication);
     daemon->engine.coherence.leases.max = config->leases_max;
     replication_set_min_in_sync(&daemon->replication, config->min_in_sync);
@@ -427,6 +493,23 @@ static void init_live_config(struct kvcored *daemon)
     log_set_level(config->log_level);
 }
 
+/* Checks the settings, and adds the saved ones. --check-config needs those only if they must complete the bucket's. */
+static int complete_config(struct kvcored *daemon, bool checks_only, struct errmsg *errmsg)
+{
+    const struct config *config = &daemon->config;
+    int rc = config_check_except_bucket(config, errmsg);
+    if (rc < 0)
+        return rc;
+
+    bool is_complete = config_check(config, &(struct errmsg){0}) == 0;
+    if (!checks_only || !is_complete)
+        init_live_config(daemon);
+
+    /* A saved s3-endpoint applies even if it conflicts with the file. */
+    rc = is_complete && !s3_is_url(config->bucket) ? 0 : config_check(config, errmsg);
+    return rc == 0 && checks_only ? config_check_files(config, errmsg) : rc;
+}
+
 /* After a failure, the caller must still run the loop to close what was opened. */
 static int start(struct kvcored *daemon, const struct config *config, struct errmsg *errmsg)
 {
@@ -438,7 +521,9 @@ static int start(struct kvcored *daemon, const struct config *config, struct err
                                     .lease_ms = config->lease_ms,
                                     .cache_lease_ms = config->cache_lease_ms,
                                     .leases_max = config->leases_max,
-                                    .rejects_cluster_copy = !config->restored && !has_shard,
+                                    .rejects_copy = !config->restored && !has_shard,
+                                    .has_bucket = config->bucket[0],
+                                    .renews_empty_id = config->members[0] && !has_shard,
                                     .is_member = has_shard || (config->dir[0] && config->replica_of[0]),
                                     .history_bytes = config->history_bytes};
     struct server_options server = {.connections_max = config->connections_max,
@@ -479,13 +564,12 @@ int main(int argc, char **argv)
     struct config *config = &daemon.config;
     struct errmsg errmsg = {0};
     daemon_init_process("kvcored");
+    tls_disable_cleanup_at_exit(); /* a thread of the bucket may still be in a request */
     daemon.argc = argc;
     daemon.argv = argv;
     bool checks_only = config_load(config, argc, argv);
     log_set_level(config->log_level);
-    int rc = config_check(config, &errmsg);
-    if (rc == 0 && checks_only)
-        rc = config_check_files(config, &errmsg);
+    int rc = complete_config(&daemon, checks_only, &errmsg);
     if (rc < 0) {
         log_print(STDERR_FILENO, "kvcored: %s\n", errmsg.text[0] ? errmsg.text : error_text(rc));
         return 1;
@@ -493,7 +577,6 @@ int main(int argc, char **argv)
     config_warn(config);
     if (checks_only)
         return puts("kvcored: the configuration is valid") < 0;
-    init_live_config(&daemon);
     daemon_raise_file_limit();
     if (!daemon_check_file_limit("kvcored"))
         return 1;

@@ -143,6 +143,30 @@ static void raise_durability(struct saved_io *io)
     io->live->apply(io->live->user);
 }
 
+static bool is_bucket_setting(struct bytes name)
+{
+    return bytes_equal(name, bytes_of("bucket")) || bytes_equal(name, bytes_of("max-size"));
+}
+
+/* A node that has rejected a saved bucket lacks all its settings. It must not take only those that change later, which
+ * might omit s3-endpoint. */
+static void select_whole_bucket(const struct saved_io *io, const struct setting_ref *refs, size_t count,
+                                bool is_selected[SETTINGS_MAX])
+{
+    if (config_of(io)->bucket[0] || !io->settings.expected.bucket[0])
+        return;
+
+    bool is_related[SETTINGS_MAX], selects_any = false;
+    for (size_t i = 0; i < count; i++) {
+        const char *name = refs[i].setting->name;
+        is_related[i] = is_bucket_setting(bytes_of(name)) || strncmp(name, "s3-", strlen("s3-")) == 0;
+        selects_any |= is_related[i] && is_selected[i];
+    }
+
+    for (size_t i = 0; selects_any && i < count; i++)
+        is_selected[i] |= is_related[i] && io->settings.is_saved[i];
+}
+
 /* Gives its expected value to the setting `named`, and to each whose line differs between the copy and `next`. Other
  * temporary values stay. */
 static int apply_settings(struct saved_io *io, struct bytes next, struct bytes named, struct errmsg *errmsg)
@@ -151,9 +175,13 @@ static int apply_settings(struct saved_io *io, struct bytes next, struct bytes n
     bool is_selected[SETTINGS_MAX];
     size_t count = settings_list(io->live->table, NULL, refs);
     bool selects_http = false;
+
+    /* `kv config reset` names one setting at a time, but these two can only be removed together. */
+    bool removes_bucket = is_bucket_setting(named) && !io->settings.expected.bucket[0];
+
     for (size_t i = 0; i < count; i++) {
         const char *name = refs[i].setting->name;
-        is_selected[i] = bytes_equal(named, bytes_of(name)) ||
+        is_selected[i] = bytes_equal(named, bytes_of(name)) || (removes_bucket && is_bucket_setting(bytes_of(name))) ||
                          !bytes_equal(find_setting_line(buf_bytes(&io->text), name), find_setting_line(next, name));
         if (is_selected[i] && strcmp(name, "min-in-sync") == 0)
             config_of(io)->has_min_in_sync = io->settings.expected.has_min_in_sync;
@@ -161,6 +189,8 @@ static int apply_settings(struct saved_io *io, struct bytes next, struct bytes n
             raise_durability(io);
         selects_http |= is_selected[i] && strcmp(name, "http") == 0;
     }
+    select_whole_bucket(io, refs, count, is_selected);
+
     int rc = live_config_take(io->live, &io->settings.expected, is_selected, errmsg);
     return rc == 0 && selects_http ? apply_http(io, errmsg) : rc;
 }
@@ -522,17 +552,33 @@ static void add_base_value(struct saved_io *io, struct bytes name, struct kv_fie
     }
 }
 
+/* The changes must suit both the next start and the running node, because they are saved before they are applied. */
+static int check_together(struct saved_io *io, struct bytes changes, struct errmsg *errmsg)
+{
+    struct saved_settings *settings = &io->settings;
+    saved_settings_preview(settings, &settings->expected, changes, false);
+    if (config_check(&settings->scratch, errmsg) < 0)
+        return -EINVAL;
+
+    saved_settings_preview(settings, config_of(io), changes, true);
+    return io->live->check(io->live->user, &settings->scratch, errmsg) < 0 ? -EINVAL : 0;
+}
+
 static int check_changes(struct saved_io *io, struct bytes changes, struct errmsg *errmsg)
 {
     int rc = 0;
-    for (struct saved_entry entry; rc == 0 && saved_state_next(&changes, &entry);)
+    bool has_setting = false;
+    struct bytes rest = changes;
+    for (struct saved_entry entry; rc == 0 && saved_state_next(&rest, &entry);) {
+        has_setting |= saved_entry_is(&entry, "set") || saved_entry_is(&entry, "-set");
         if (saved_entry_is(&entry, "user"))
             rc = check_user(&entry, errmsg);
         else if (saved_entry_is(&entry, "set"))
             rc = check_setting(io, &entry, errmsg);
         else if (saved_entry_is(&entry, "-set") && !saved_state_find(buf_bytes(&io->text), "set", entry.name, NULL))
             rc = saved_settings_check(&io->settings, &entry, errmsg);
-    return rc;
+    }
+    return rc == 0 && has_setting ? check_together(io, changes, errmsg) : rc;
 }
 
 bool saved_io_can_save(const struct saved_io *io)

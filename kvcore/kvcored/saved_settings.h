@@ -12,7 +12,7 @@
 struct saved_settings {
     struct config base;     /* from the files and the command line; set by the owner */
     struct config expected; /* `base` with the saved values */
-    struct config scratch;  /* `expected` with the value that saved_settings_check has just accepted */
+    struct config scratch;  /* the result of saved_settings_check or saved_settings_preview */
     /* The fields below are private. */
     struct config defaults;
     bool is_saved[SETTINGS_MAX];
@@ -22,8 +22,14 @@ struct saved_settings {
 /* Computes `expected`. Logs and skips a saved value that this node cannot use. */
 void saved_settings_combine(struct saved_settings *settings, struct bytes state);
 
-/* Returns -EINVAL unless the entry names a setting that can be saved, and for the kind "set" a valid value. */
+/* Returns -EINVAL unless the entry names a setting that can be saved, and for the kind "set" a valid value. Does not
+ * check that the value agrees with the other settings. */
 int saved_settings_check(struct saved_settings *settings, const struct saved_entry *entry, struct errmsg *errmsg);
+
+/* Applies the entries "set" and "-set" of `changes` to a copy of `from` in `scratch`. With `is_running`, skips those
+ * that would not take effect on a running node. */
+void saved_settings_preview(struct saved_settings *settings, const struct config *from, struct bytes changes,
+                            bool is_running);
 
 /* Returns whether this setting is not live, and its next start would give the node another value. */
 bool saved_settings_needs_restart(struct saved_settings *settings, struct config *running, struct bytes name);

@@ -134,14 +134,24 @@ struct interval *interval_find(struct interval *root, struct interval_query *que
         !has_ranks(query, root->min_rank, root->max_rank))
         return NULL;
     query->steps++;
+
+    /* The tree is ordered by start, so if the root starts after the range, so does all of its right subtree. */
     struct interval *left = root->left, *right = root->start <= query->last ? root->right : NULL;
-    bool is_right_first = query->prefers_high ? (right ? right->max_rank : root->rank) >= (left ? left->max_rank : 0)
-                                              : left && (right ? right->min_rank : root->rank) < left->min_rank;
+
+    /* The side with the preferred rank goes first. If `accept` lowers rank_below, the other side is often skipped. */
+    bool is_right_first;
+    if (query->prefers_high)
+        is_right_first = (right ? right->max_rank : root->rank) >= (left ? left->max_rank : 0);
+    else
+        is_right_first = left && (right ? right->min_rank : root->rank) < left->min_rank;
+
     struct interval *found = interval_find(is_right_first ? right : left, query);
     if (!found && visit(root, query))
         found = root;
     if (!found)
         found = interval_find(is_right_first ? left : right, query);
+
+    /* Later queries of this pass skip a subtree that is fully matched, so a deadlock search visits each lock once. */
     if (query->pass && root->pass == query->pass)
         root->is_subtree_matched = is_exhausted(root->left, query->pass) && is_exhausted(root->right, query->pass);
     return found;

@@ -11,13 +11,6 @@
 #include <search.h>
 #include <stdlib.h>
 
-/* The number of locks that one process holds in a session. */
-struct lock_process {
-    uint32_t pid; /* 0 for locks without a pid or merged from several processes; these count for every process */
-    size_t count;
-    RB_ENTRY(lock_process) of_set;
-};
-
 static int order(uint64_t a, uint64_t b) { return (a > b) - (a < b); }
 
 static int compare_last(const struct lock *a, const struct lock *b) { return order(a->spec.last, b->spec.last); }
@@ -36,7 +29,7 @@ RB_GENERATE_STATIC(owner_tree, lock_owner, of_set, compare_owners)
 RB_GENERATE_STATIC(process_tree, lock_process, of_set, compare_pids)
 
 /* RB_NEXT takes two or three arguments, depending on libuv's version. */
-static struct lock *next_of_owner(struct lock *lock) { return lock_tree_RB_NEXT(lock); }
+struct lock *locks_next_of_owner(struct lock *lock) { return lock_tree_RB_NEXT(lock); }
 static struct lock_owner *next_of_set(struct lock_owner *owner) { return owner_tree_RB_NEXT(owner); }
 
 /* --- files --- */
@@ -84,6 +77,8 @@ static void file_free_if_idle(struct locks *locks, struct lock_file *file)
     for (int i = 0; i < FAMILIES; i++)
         if (!TAILQ_EMPTY(&file->families[i].owners) || !TAILQ_EMPTY(&file->families[i].waits))
             return;
+
+    CHECK(!file->turn); /* a turn ends with its session's last record lock */
     tdelete(file, &locks->tree, compare);
     LIST_REMOVE(file, list);
     free(file);
@@ -171,6 +166,10 @@ static void owner_free_if_idle(struct lock_owner *owner)
     free(owner);
     if (!RB_EMPTY(&set->owners))
         return;
+
+    /* A set without owners has no locks, so nothing may still count one. */
+    CHECK(RB_EMPTY(&set->processes));
+    CHECK(!set->locker || set->locker->count == 0);
     if (set->locker)
         set->locker->set = NULL;
     else
@@ -190,8 +189,7 @@ bool locks_process_has_any(const struct lock_spec *spec)
     return set && (process_find(set, 0) || process_find(set, spec->pid));
 }
 
-/* Returns the owner's first lock that ends at or after `byte`, or NULL. */
-static struct lock *first_from(struct lock_owner *owner, uint64_t byte)
+struct lock *locks_first_from(struct lock_owner *owner, uint64_t byte)
 {
     struct lock at = {.spec.last = byte};
     return RB_NFIND(lock_tree, &owner->locks, &at);
@@ -307,13 +305,18 @@ static struct lock *update_ranges(struct locks *locks, struct lock_owner *owner,
 {
     struct lock_spec wanted = *spec;
     uint32_t pid = spec->pid;
-    struct lock *lock = first_from(owner, wanted.start ? wanted.start - 1 : 0), *next;
+
+    /* The search starts one byte early, because fcntl(2) also merges adjacent locks. */
+    struct lock *lock = locks_first_from(owner, wanted.start ? wanted.start - 1 : 0), *next;
     for (; lock && can_merge(&lock->spec, &wanted); lock = next) {
-        next = next_of_owner(lock);
+        next = locks_next_of_owner(lock);
         if (is_unlock || lock->spec.shared != wanted.shared) {
             subtract_range(locks, lock, &wanted, spares);
             continue;
         }
+
+        /* A lock of the same mode is merged into the new one. If another process has taken it, the result counts for
+         * every process (pid 0), so that neither stops bypassing the queue. */
         wanted.start = lock->spec.start < wanted.start ? lock->spec.start : wanted.start;
         wanted.last = lock->spec.last > wanted.last ? lock->spec.last : wanted.last;
         pid = lock->process->pid == pid ? pid : 0;
@@ -321,6 +324,8 @@ static struct lock *update_ranges(struct locks *locks, struct lock_owner *owner,
     }
     if (is_unlock)
         return NULL;
+
+    /* With its first lock, a process starts to bypass the queue (locks.h), so its queued requests are checked again. */
     struct lock_process *process = process_find(owner->set, pid);
     if (!process) {
         process = spares->process;
@@ -329,6 +334,7 @@ static struct lock *update_ranges(struct locks *locks, struct lock_owner *owner,
         RB_INSERT(process_tree, &owner->set->processes, process);
         lock_queue_wake_process(locks, spec->locker, pid);
     }
+
     lock = spares->lock;
     spares->lock = NULL;
     lock_insert(locks, owner, process, lock, &wanted);
@@ -339,7 +345,7 @@ static struct lock *update_ranges(struct locks *locks, struct lock_owner *owner,
  * first, so that the update itself cannot fail. */
 static int apply(struct locks *locks, struct lock_owner *owner, const struct lock_spec *spec, struct lock **ret_lock)
 {
-    const struct lock *first = first_from(owner, spec->start);
+    const struct lock *first = locks_first_from(owner, spec->start);
     size_t more = (first && is_split_by(first, spec)) + (ret_lock != NULL);
     struct lock_spares spares = {malloc(sizeof(struct lock)), malloc(sizeof(struct lock)),
                                  malloc(sizeof *spares.process)};
@@ -462,10 +468,10 @@ int locks_release(struct locks *locks, uint64_t inode, const struct lock_spec *s
 int locks_release_some(struct locks *locks, uint64_t inode, const struct lock_spec *spec, size_t max)
 {
     struct lock_owner *owner = owner_find(inode, spec);
-    struct lock *lock = owner ? first_from(owner, spec->start) : NULL;
+    struct lock *lock = owner ? locks_first_from(owner, spec->start) : NULL;
     struct lock_spec part = *spec;
     for (; lock && lock->spec.start <= spec->last && max > 0; max--)
-        lock = next_of_owner(lock);
+        lock = locks_next_of_owner(lock);
     bool has_more = lock && lock->spec.start <= spec->last;
     if (has_more)
         part.last = lock->spec.start - 1;
@@ -586,7 +592,8 @@ size_t locks_move(struct locks *locks, uint64_t inode, const struct locker *from
     size_t left = max;
     struct lock_owner *owner = first_on_inode(from, inode);
     for (; rc == 0 && left && owner && owner->inode == inode; owner = next_of_set(owner))
-        for (struct lock *lock = first_from(owner, 0); rc == 0 && left && lock; lock = next_of_owner(lock), left--) {
+        for (struct lock *lock = locks_first_from(owner, 0); rc == 0 && left && lock;
+             lock = locks_next_of_owner(lock), left--) {
             struct lock_spec copy = lock->spec;
             copy.locker = to;
             rc = locks_acquire(target, inode, &copy, NULL);
@@ -633,7 +640,7 @@ void locker_each_inode(const struct locker *locker, void (*on_inode)(void *user,
 bool locks_has_own(const struct locks *locks, uint64_t inode, const struct lock_spec *spec)
 {
     struct lock_owner *owner = locks->held ? owner_find(inode, spec) : NULL;
-    const struct lock *lock = owner ? first_from(owner, spec->start) : NULL;
+    const struct lock *lock = owner ? locks_first_from(owner, spec->start) : NULL;
     return lock && lock->spec.start <= spec->last;
 }
 
@@ -654,9 +661,9 @@ const struct lock_spec *locks_test(const struct locks *locks, uint64_t inode, co
     struct lock_owner *owner = query.user;
     if (!owner)
         return NULL;
-    struct lock *lock = first_from(owner, spec->start);
+    struct lock *lock = locks_first_from(owner, spec->start);
     while (lock->spec.shared && spec->shared)
-        lock = next_of_owner(lock);
+        lock = locks_next_of_owner(lock);
     lock->spec.locker = owner->set->locker;
     return &lock->spec;
 }
@@ -688,7 +695,8 @@ static bool each_of_file(const struct lock_file *file, enum family family,
     struct lock_owner *owner = TAILQ_FIRST(&file->families[family].owners);
     const struct lock_wait *wait = TAILQ_FIRST(&file->families[family].waits);
     for (; owner; owner = TAILQ_NEXT(owner, of_file))
-        for (struct lock *lock = first_from(owner, 0); lock && owner->set->locker; lock = next_of_owner(lock))
+        for (struct lock *lock = locks_first_from(owner, 0); lock && owner->set->locker;
+             lock = locks_next_of_owner(lock))
             if (!on_lock(user, file->inode, &lock->spec, false))
                 return false;
     for (; wait; wait = TAILQ_NEXT(wait, of_file))

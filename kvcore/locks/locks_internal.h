@@ -1,5 +1,5 @@
-/* The data structures of a lock table, shared by locks.c (held locks), locks_queue.c (waiting requests) and
- * locks_turn.c (mapped files).
+/* The data structures of a lock table, shared by locks.c (held locks), locks_queue.c (waiting requests),
+ * locks_turn.c (mapped files) and locks_invariants.c.
  *
  *   file ──> family ──> interval trees of the shared locks, the exclusive locks and the waiting requests
  *              └──────> owners, in order of arrival ──> the owner's locks, which never overlap
@@ -34,6 +34,13 @@ struct lock_owner {
     RB_HEAD(lock_tree, lock) locks; /* ordered by last byte, to find the first lock that overlaps a range */
     TAILQ_ENTRY(lock_owner) of_file;
     RB_ENTRY(lock_owner) of_set;
+};
+
+/* The number of locks that one process holds in a session. */
+struct lock_process {
+    uint32_t pid; /* 0 for locks without a pid or merged from several processes; these count for every process */
+    size_t count;
+    RB_ENTRY(lock_process) of_set;
 };
 
 /* All locks of one session. This is separate from struct locker so that abandoned locks can outlive the session. */
@@ -76,6 +83,10 @@ static inline bool is_owner_of(const struct lock_owner *owner, const struct lock
 
 /* --- locks.c --- */
 
+/* Returns the owner's first lock that ends at or after `byte`, or NULL. */
+struct lock *locks_first_from(struct lock_owner *owner, uint64_t byte);
+/* Returns the next lock of the same owner, or NULL. */
+struct lock *locks_next_of_owner(struct lock *lock);
 /* Searches other owners' locks for a conflict with `spec`. Sets the query's range and skipped_rank. */
 struct lock *locks_find_conflict(const struct lock_file *file, const struct lock_spec *spec,
                                  struct interval_query *query);

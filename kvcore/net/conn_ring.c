@@ -6,7 +6,6 @@
 #include "kvcore/base/log.h"
 #include "kvcore/net/conn_internal.h"
 
-#define typeof __typeof__ /* old versions of liburing use this keyword, which C11 lacks */
 #include <liburing.h>
 #include <stdlib.h>
 

@@ -73,8 +73,8 @@ static const char *describe_error(int code)
     }
 }
 
-/* Blocks, unless `flags` has AI_NUMERICHOST. The addresses have port 0. Returns the code of getaddrinfo(3). */
-static int get_addresses(const char *host, int flags, struct resolver_result *result)
+/* Blocks, unless `flags` has AI_NUMERICHOST. The addresses have port 0. */
+static void get_addresses(const char *host, int flags, struct resolver_result *result)
 {
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = flags};
     struct addrinfo *found = NULL;
@@ -87,7 +87,6 @@ static int get_addresses(const char *host, int flags, struct resolver_result *re
     result->error = result->count ? NULL : describe_error(code);
     if (found)
         freeaddrinfo(found);
-    return code;
 }
 
 static void set_port(struct resolver_result *result, int port)
@@ -139,10 +138,11 @@ static void *run_lookup(void *argument)
     struct lookup *lookup = argument;
     struct resolver_result result;
     pthread_setname_np(pthread_self(), "resolver");
-    int code = get_addresses(lookup->host, 0, &result);
+    get_addresses(lookup->host, 0, &result);
     uint64_t end_ns = uv_hrtime();
+
     pthread_mutex_lock(&table.mutex);
-    if (code == 0 || code == EAI_NONAME || code == EAI_NODATA) /* the other codes say nothing about the name */
+    if (!result.error)
         lookup->last = result;
     for (struct resolver_request *request; (request = LIST_FIRST(&lookup->requests));)
         complete(request, can_reuse(request, lookup) ? &lookup->last : &result);

@@ -16,7 +16,6 @@
 #include <pthread.h>
 #include <signal.h>
 #include <stdatomic.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -35,7 +34,7 @@ enum { CRASH_SIGNALS = sizeof crash_signals / sizeof crash_signals[0] };
 
 static char executable[PATH_MAX];
 static _Atomic int first_signal;
-static _Thread_local bool is_reporting;
+static thread_local bool is_reporting;
 static void (*_Atomic end_callback)(void *user);
 static void *_Atomic end_user;
 
@@ -118,7 +117,7 @@ static void unblock_crash_signals(void)
         unblock(crash_signals[i]);
 }
 
-static void __attribute__((noreturn)) end_process(int unused)
+[[noreturn]] static void end_process(int unused)
 {
     (void)unused;
     void (*on_end)(void *user) = atomic_exchange(&end_callback, NULL); /* the callback may crash or block too */
@@ -212,7 +211,7 @@ static void *run_thread(void *argument)
 __attribute__((weak)) int pthread_create(pthread_t *thread, const pthread_attr_t *attributes, void *(*function)(void *),
                                          void *argument)
 {
-    __typeof__(pthread_create) *create;
+    typeof(pthread_create) *create;
     *(void **)&create = dlsym(RTLD_NEXT, "pthread_create");
     struct thread_start *start = malloc(sizeof *start);
     if (!start)

@@ -1,5 +1,7 @@
 #include "kvcore/proxy/classify.h"
 
+#include "kvcore/rpc/request_strings.h"
+
 enum { REQUEST_BYTES = 256, REF_BYTES = 16 };
 
 enum request_class classify_request(const struct kv_request *request)
@@ -25,6 +27,7 @@ enum request_class classify_request(const struct kv_request *request)
     case KV_OP_PIN:
     case KV_OP_CARRY:
     case KV_OP_PART:
+    case KV_OP_STREAM:
         return CLASS_NODE;
     case KV_OP_LOCK:
     case KV_OP_TMPFILE:
@@ -47,8 +50,7 @@ bool classify_may_block(const struct kv_request *request)
 
 uint64_t classify_bytes(const struct kv_request *request)
 {
-    uint64_t bytes = REQUEST_BYTES + request->inode.name.len + request->target.name.len + request->value.len +
-                     request->name.len + request->after.len + request->groups.len + request->durability.len;
+    uint64_t bytes = REQUEST_BYTES + kv_request_string_bytes(request);
     for (size_t i = 0; i < request->inode_count; i++)
         bytes += REF_BYTES + request->inodes[i].name.len + (request->values ? request->values[i].len : 0);
     return bytes;

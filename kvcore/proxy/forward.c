@@ -285,13 +285,13 @@ void forward_begin_redis(struct reply_target target, const struct kv_request *re
         downstream_reject(target, -ENOMEM, "%s: the proxy is out of memory", kv_op_info(request->op)->name);
         return;
     }
-    *forward =
-        (struct forward){.call.on_reply = on_reply,
-                         .target = target,
-                         .bytes = bytes,
-                         .kind = kind,
-                         .frame = forward->frame,
-                         .window_bytes = classify_may_block(request) ? 0 : bytes + downstream->reply_estimate_bytes};
+    *forward = (struct forward){
+        .call = {.on_reply = on_reply, .stream = downstream->dedicated ? 0 : (uint32_t)downstream->number},
+        .target = target,
+        .bytes = bytes,
+        .kind = kind,
+        .frame = forward->frame,
+        .window_bytes = classify_may_block(request) ? 0 : bytes + downstream->reply_estimate_bytes};
     forward->is_atomic_exec =
         kv_op_is_resp(request->op) && request->resp_flags & KV_RESP_EXEC && !(request->options & KV_OPT_SPLIT);
     if (request->op == KV_OP_SYNC && (!client_map(client) || (!request->inode.id && !request->inode.name.len)))

@@ -50,7 +50,7 @@ static const struct {
                                 "TRYAGAIN the server holds", "TRYAGAIN the results of")},
     [REFUSAL_OPTION] = {"option", "Check the command's options against COMMAND DOCS; kvfs may lack one.",
                         PATTERNS("ERR syntax error")},
-    [REFUSAL_OTHER] = {"other", "See the error in the log.",
+    [REFUSAL_OTHER] = {"other", "The logged error names the cause.",
                        PATTERNS("NOPERM the key is below", "WRONGTYPE Operation against")},
     [REFUSAL_MOVED] = {"moved", "A client that is not in cluster mode must connect to kvproxy.", PATTERNS("MOVED ")},
     [REFUSAL_MOVED_REPEATEDLY] = {"moved_repeatedly",

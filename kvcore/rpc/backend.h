@@ -16,6 +16,7 @@ struct kv_call {
     void (*on_reply)(struct kv_call *call, const struct kv_reply *reply);
     bool no_deadline;     /* overrides the backend's default timeout */
     bool fails_in_outage; /* fails with -ETIMEDOUT as soon as its shard has been unavailable for that timeout */
+    uint32_t stream;      /* if not 0, the call must stay in order only with those of the same stream (bucket_wait.c) */
     void *backend_state;  /* private to the backend */
 };
 

@@ -3,6 +3,7 @@
  * The maximum size of the message is reserved first, so that it can be written without bounds checks.
  */
 #include "kvcore/rpc/message.h"
+#include "kvcore/rpc/request_strings.h"
 #include "kvcore/rpc/writer.h"
 
 enum {
@@ -17,8 +18,7 @@ static uint64_t max_encoded_bytes(const struct kv_request *request)
     uint64_t bytes = ENVELOPE_BYTES + ARGUMENTS_BYTES + WRITER_HEADER_BYTES;
     for (uint64_t bits = request->options; bits; bits &= bits - 1)
         bytes += OPTION_BYTES;
-    bytes += request->inode.name.len + request->target.name.len + request->value.len + request->name.len +
-             request->after.len + request->durability.len + request->host.len + request->groups.len;
+    bytes += kv_request_string_bytes(request);
     for (size_t i = 0; i < request->inode_count; i++)
         bytes += REF_BYTES + request->inodes[i].name.len +
                  (request->values ? WRITER_HEADER_BYTES + request->values[i].len : 0);

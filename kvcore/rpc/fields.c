@@ -119,7 +119,7 @@ void fields_add_server(struct kv_fields *fields, const char *mode, uint64_t upti
     fields_gauge(fields, "server.uptime_s", uptime_ms / 1000, "Time since the start.");
     fields_gauge(fields, "server.ready", is_ready, "1 while the program can do its job, as /readyz reports.");
     fields_counter(fields, "server.log_dropped", log_dropped_count(),
-                   "Log lines dropped because the log was not read.");
+                   "Log lines dropped because the log was not read or could not be written.");
 }
 
 /* Moves a field to just after the earlier fields of its section. Several modules add to one section, and most decoders

@@ -90,7 +90,8 @@
     X(OPINION, "opinion", "v", 0, KV_OP_I | KV_OP_L | KV_OP_S, BYTES)                                                  \
     /* keys */                                                                                                         \
     X(GET, "get", "n", 0, KV_OP_I | KV_OP_F, BYTES)                                                                    \
-    X(SET, "set", "nv", KV_OWNER_OPTIONS | KV_OPT_NX | KV_OPT_XX | KV_OPT_TTL | KV_OPT_IF_VERSION | KV_OPT_REPLACE,    \
+    X(SET, "set", "nv",                                                                                                \
+      KV_OWNER_OPTIONS | KV_OPT_NX | KV_OPT_XX | KV_OPT_TTL | KV_OPT_IF_VERSION | KV_OPT_REPLACE | KV_OPT_LONG,        \
       KV_OP_W | KV_OP_F, UINT)                                                                                         \
     X(DEL, "del", "N", KV_OPT_IF_VERSION, KV_OP_W, UINT)                                                               \
     X(EXISTS, "exists", "N", 0, KV_OP_I | KV_OP_F, UINT)                                                               \
@@ -114,19 +115,20 @@
       KV_OPT_FOLLOW | KV_OPT_PARENT | KV_OPT_LEASE | KV_OPT_MAP | KV_OPT_TRAVERSE | KV_OPT_LOCKED | KV_OPT_VALUE |     \
           KV_OPT_LONG | KV_OPT_SHORT | KV_OPT_PEEK,                                                                    \
       KV_OP_I, ATTR)                                                                                                   \
-    X(CREATE, "create", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_NX | KV_OPT_LEASE, KV_OP_W, ATTR)                \
+    X(CREATE, "create", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_NX | KV_OPT_LEASE | KV_OPT_LONG, KV_OP_W, ATTR)  \
     X(TMPFILE, "tmpfile", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_LEASE, KV_OP_W, ATTR)                          \
-    X(MKNOD, "mknod", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_RDEV | KV_OPT_LEASE, KV_OP_W, ATTR)                \
-    X(MKDIR, "mkdir", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_PARENTS | KV_OPT_LEASE, KV_OP_W, ATTR)             \
-    X(SYMLINK, "symlink", "nv", KV_OPT_UID | KV_OPT_GID | KV_OPT_LEASE, KV_OP_W, ATTR)                                 \
+    X(MKNOD, "mknod", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_RDEV | KV_OPT_LEASE | KV_OPT_LONG, KV_OP_W, ATTR)  \
+    X(MKDIR, "mkdir", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_PARENTS | KV_OPT_LEASE | KV_OPT_LONG, KV_OP_W,     \
+      ATTR)                                                                                                            \
+    X(SYMLINK, "symlink", "nv", KV_OPT_UID | KV_OPT_GID | KV_OPT_LEASE | KV_OPT_LONG, KV_OP_W, ATTR)                   \
     X(READLINK, "readlink", "n", 0, KV_OP_I, BYTES)                                                                    \
     X(DIRKEY, "dirkey", "n", 0, KV_OP_I, BYTES)                                                                        \
-    X(LINK, "link", "nt", KV_OPT_LEASE | KV_OPT_SHARD, KV_OP_W, ATTR)                                                  \
+    X(LINK, "link", "nt", KV_OPT_LEASE | KV_OPT_SHARD | KV_OPT_LONG, KV_OP_W, ATTR)                                    \
     X(UNLINK, "unlink", "n", KV_OPT_HOLD | KV_OPT_LEASE, KV_OP_W, UINT)                                                \
     X(RMDIR, "rmdir", "n", KV_OPT_KEEP_LIMITS | KV_OPT_HOLD | KV_OPT_LEASE, KV_OP_W, UINT)                             \
     X(RENAME, "rename", "nt",                                                                                          \
       KV_OPT_HOLD | KV_OPT_NOREPLACE | KV_OPT_EXCHANGE | KV_OPT_KIND | KV_OPT_LEASE | KV_OPT_SHARD |                   \
-          KV_OPT_KEEP_LIMITS,                                                                                          \
+          KV_OPT_KEEP_LIMITS | KV_OPT_LONG,                                                                            \
       KV_OP_W, UINT)                                                                                                   \
     X(READDIR, "readdir", "nc", KV_OPT_LIMIT | KV_OPT_LEASE | KV_OPT_LONG | KV_OPT_SHORT | KV_OPT_MAP, KV_OP_I,        \
       ENTRIES)                                                                                                         \
@@ -135,13 +137,13 @@
       KV_OWNER_OPTIONS | KV_OPT_SIZE | KV_OPT_ATIME | KV_OPT_MTIME | KV_OPT_ATIME_NOW | KV_OPT_MTIME_NOW |             \
           KV_OPT_DROP_SETID | KV_OPT_IF_OWNER | KV_OPT_GROUPS | KV_OPT_LEASE | KV_OPT_LOCKED | KV_OPT_MAP,             \
       KV_OP_W, ATTR)                                                                                                   \
-    X(READ, "read", "nol", KV_OPT_LOCKED, KV_OP_I, BYTES)                                                              \
+    X(READ, "read", "nol", KV_OPT_LOCKED | KV_OPT_PEEK, KV_OP_I, BYTES)                                                \
     X(WRITE, "write", "nov",                                                                                           \
       KV_OPT_TRUNCATE | KV_OPT_SIZE | KV_OPT_LOCKED | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE, KV_OP_W, UINT) \
     X(FALLOCATE, "fallocate", "nol",                                                                                   \
       KV_OPT_HOLE | KV_OPT_ZERO | KV_OPT_KEEP_SIZE | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE | KV_OPT_LOCKED, \
       KV_OP_W, UINT)                                                                                                   \
-    X(SEEK, "seek", "no", KV_OPT_HOLE, KV_OP_I, UINT)                                                                  \
+    X(SEEK, "seek", "no", KV_OPT_HOLE | KV_OPT_PEEK, KV_OP_I, UINT)                                                    \
     X(COPY, "copy", "notpl", KV_OPT_LOCKED | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE, KV_OP_W, UINT)          \
     X(SYNC, "sync", "?n", KV_OPT_LOCKED, KV_OP_I, NIL)                                                                 \
     X(KEEP, "keep", "k?N", 0, 0, NIL)                                                                                  \
@@ -172,6 +174,7 @@
     X(SUPPORTS, "supports", "x", 0, KV_OP_I | KV_OP_L, NIL)                                                            \
     X(CLOSE, "close", "n", 0, KV_OP_W | KV_OP_I, INT)                                                                  \
     X(PART, "part", "ov", 0, KV_OP_L, NIL)                                                                             \
+    X(STREAM, "stream", "k", 0, KV_OP_L, NIL)                                                                          \
     /* caches */                                                                                                       \
     X(XATTRS, "xattrs", "n", 0, KV_OP_I, BYTES)                                                                        \
     X(RETURN, "return", "N", 0, KV_OP_I, NIL)

@@ -7,12 +7,13 @@
 #include "kvcore/rpc/request.h"
 
 /* Time that belongs to none of these phases was spent behind other requests. */
-enum timing_phase { PHASE_RUN, PHASE_DISK, PHASE_REPLICA, PHASE_RECALL, PHASE_MIGRATION, PHASE_COUNT };
+enum timing_phase { PHASE_RUN, PHASE_DISK, PHASE_REPLICA, PHASE_RECALL, PHASE_MIGRATION, PHASE_BUCKET, PHASE_COUNT };
 
 struct request_times {
     int64_t start_ns; /* when the request was read */
     int64_t mark_ns;  /* when the current phase started */
     int64_t phase_ns[PHASE_COUNT];
+    uint32_t stream; /* the connection's stream at start_ns; it accompanies the request through the queues */
 };
 
 static inline void request_times_end_phase(struct request_times *times, enum timing_phase phase, int64_t now_ns)

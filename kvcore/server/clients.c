@@ -113,6 +113,7 @@ static void free_client(struct client_conn *client)
         after_detach(server);
     }
     LIST_REMOVE(client, list);
+    buf_close(&client->streams.blocked);
     buf_close(&client->conn.out); /* late replies to a lingering client */
     free(client);
     server->open_handles--;

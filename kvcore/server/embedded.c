@@ -368,7 +368,7 @@ static int open_directory(uv_loop_t *loop, const char *dir, const struct store_c
                                      .mode = "embedded",
                                      .config = *config,
                                      .history_bytes = HISTORY_BYTES_DEFAULT,
-                                     .rejects_cluster_copy = true};
+                                     .rejects_copy = true};
     char name[NAME_MAX + 1];
     if (datadir_is_foreign(dir, name, sizeof name))
         return errmsg_set(errmsg, -ENOTEMPTY,

@@ -53,10 +53,17 @@ int parked_add(struct parked *parked, void *owner, const struct message *message
     return 0;
 }
 
+void parked_set_bucket_wait(struct parked *parked, struct bucket_wait wait)
+{
+    TAILQ_LAST(&parked->waiting, parked_list)->bucket_wait = wait;
+    parked->bucket_count += wait.is_active;
+}
+
 static void unlink_request(struct parked *parked, struct parked_list *list, struct parked_request *request)
 {
     TAILQ_REMOVE(list, request, list);
     parked->count--;
+    parked->bucket_count -= request->bucket_wait.is_active;
     parked->bytes -= bytes_of_request(request);
 }
 
@@ -104,6 +111,7 @@ bool parked_cancel(struct parked *parked, const void *owner, uint32_t id)
 
 void parked_start_run(struct parked *parked)
 {
+    parked->run_number++;
     TAILQ_CONCAT(&parked->waiting, &parked->running, list);
     TAILQ_CONCAT(&parked->running, &parked->waiting, list);
 }
@@ -118,4 +126,11 @@ void parked_run_next(struct parked *parked, parked_run *run)
     free_request(request);
     if (!parked_is_running(parked))
         decoder_trim(parked->decoder);
+}
+
+void parked_skip_next(struct parked *parked)
+{
+    struct parked_request *request = TAILQ_FIRST(&parked->running);
+    TAILQ_REMOVE(&parked->running, request, list);
+    TAILQ_INSERT_TAIL(&parked->waiting, request, list);
 }

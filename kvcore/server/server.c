@@ -21,6 +21,9 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
     conn_group_add_info(&server->group, fields);
     fields_counter(fields, "net.large_reads_waited", server->read_budget.waits,
                    "Large reads that had to wait for their turn.");
+    if (server->store->tier)
+        fields_gauge(fields, "bucket.waiting_requests", bucket_wait_count(server),
+                     "Requests that wait for the bucket, or after such a request of their client.");
     refusals_add_info(&server->store->refusals, clock_now_ms(), fields);
     unknown_commands_add_info(&server->store->unknown_commands, clock_now_ms(), fields);
 }

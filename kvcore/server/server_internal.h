@@ -33,6 +33,13 @@ struct request_parts {
     struct frame_scan scan;
 };
 
+/* A connection's streams (bucket_wait.c). */
+struct streams {
+    uint32_t current;    /* of the requests that arrive now */
+    struct buf blocked;  /* a uint32_t for each stream that waits for the bucket */
+    uint64_t run_number; /* the run of parked requests for which `blocked` is valid */
+};
+
 /* An accepted connection. */
 struct client_conn {
     struct conn conn;
@@ -45,6 +52,7 @@ struct client_conn {
     struct time_slice slice;
     struct large_reader reader;
     struct request_parts parts;
+    struct streams streams;
     struct request_times yielded_times; /* of the request that has yielded */
     struct conn_latency latency;
     uint64_t parked_count;
@@ -99,6 +107,26 @@ void server_schedule_late_work(void *user);
 
 /* Frees a closing server once its last handle has closed. */
 void server_finish_if_closed(struct server *server);
+
+/* --- bucket_wait.c --- */
+
+/* Handles the operation `stream`. */
+void bucket_wait_select_stream(struct client_conn *client, const struct message *message);
+/* Tells a client that supports streams that the node now has a bucket. */
+void bucket_wait_request_streams(struct client_conn *client);
+
+/* Returns whether the request would overtake one of its stream that is parked for the bucket. */
+bool bucket_wait_is_blocked(struct client_conn *client, enum kv_op op, uint32_t stream);
+/* Sets either `parks` or `yields` for a request that waits for the bucket, itself or because it `is_blocked`. */
+struct bucket_wait bucket_wait_begin(struct client_conn *client, enum kv_op op, uint32_t stream, bool is_blocked,
+                                     struct store_outcome *outcome);
+/* Returns whether a parked request cannot continue in the current run. If so, blocks its stream again. */
+bool bucket_wait_renew(const struct parked_request *request);
+/* Lets the paused connections continue that may be able to. Call this after store_wake_parked. */
+void bucket_wait_wake_paused(struct server *server);
+
+/* Returns the number of requests that are parked or paused for the bucket. */
+uint64_t bucket_wait_count(const struct server *server);
 
 /* --- clients.c --- */
 

@@ -9,17 +9,20 @@ void time_slices_init(struct time_slices *slices)
     TAILQ_INIT(&slices->used_up);
     TAILQ_INIT(&slices->yielded);
     TAILQ_INIT(&slices->large_reads);
+    TAILQ_INIT(&slices->bucket_waits);
 }
 
 void time_slices_close(struct time_slices *slices)
 {
     CHECK(TAILQ_EMPTY(&slices->used_up) && TAILQ_EMPTY(&slices->yielded) && TAILQ_EMPTY(&slices->large_reads));
+    CHECK(TAILQ_EMPTY(&slices->bucket_waits));
     decoder_free(slices->decoder);
 }
 
 static void enqueue(struct time_slices *slices, struct time_slice *slice)
 {
     slice->list = !slice->request.len    ? &slices->used_up
+                  : slice->awaits_bucket ? &slices->bucket_waits
                   : slice->is_large_read ? &slices->large_reads
                                          : &slices->yielded;
     TAILQ_INSERT_TAIL(slice->list, slice, link);
@@ -73,6 +76,13 @@ static void resume_conn(struct time_slice *slice)
     time_slice_drop(slice);
     slice->conn->pauses_lazily = false;
     conn_pause(slice->conn, false);
+}
+
+void time_slice_wake(struct time_slices *slices, struct time_slice *slice)
+{
+    TAILQ_REMOVE(&slices->bucket_waits, slice, link);
+    slice->awaits_bucket = false;
+    enqueue(slices, slice);
 }
 
 void time_slices_resume(struct time_slices *slices)

@@ -102,8 +102,9 @@ static void add_mount(json_t *status, const json_t *client, const char *node, do
     static const char *const sums[] = {"leases", "locks", "blocking"};
     json_t *mounts = json_object_get(status, "mounts");
     json_t *first = row_text(client, "mount")[0] ? row_find(mounts, "client", row_text(client, "mount")) : NULL;
-    json_t *row = append_client(status, "mounts", client,
-                                "client address user session state idle_s leases locks recall_ms blocking", node, rate);
+    json_t *row =
+        append_client(status, "mounts", client,
+                      "client address user session state idle_s leases locks recall_ms blocking release", node, rate);
     row_set_integer(row, "restarts", row_number(client, "restarts") > 0 ? row_number(client, "restarts") : NAN);
     if (!first || !row || row_is(first, "node", node))
         return;
@@ -117,6 +118,31 @@ static void add_mount(json_t *status, const json_t *client, const char *node, do
         json_object_update(first, row);
     row_set_real(first, "requests_per_s", rate);
     json_array_remove(mounts, json_array_size(mounts) - 1);
+}
+
+void activity_add_release(json_t *status, const char *list, const char *version)
+{
+    json_t *releases = json_object_get(json_object_get(status, "releases"), list);
+    char release[32];
+    snprintf(release, sizeof release, "%.*s", (int)strcspn(version, "+"), version); /* without the commit */
+
+    size_t at = 0;
+    for (; at < json_array_size(releases); at++) {
+        int order = strverscmp(json_string_value(json_array_get(releases, at)), release);
+        if (order == 0)
+            return;
+        if (order > 0)
+            break;
+    }
+    if (json_array_size(releases) < STATUS_ROWS_MAX)
+        json_array_insert_new(releases, at, row_string(bytes_of(release)));
+}
+
+/* An older node lacks the field. A new primary learns the release only when the mount has connected. */
+static void add_mount_release(json_t *status, const json_t *client)
+{
+    if (json_object_get(client, "release") && row_is(client, "client", "kvfs") && row_is(client, "state", "connected"))
+        activity_add_release(status, "mounts", row_text(client, "release"));
 }
 
 /* Both replies are ordered by session, so one pass finds each client's earlier row. */
@@ -139,6 +165,7 @@ static size_t add_clients(json_t *status, const struct sample *clients, const ch
         if (!is_mount(client))
             continue;
         add_mount(status, client, node, rate);
+        add_mount_release(status, client);
         mounts++;
     }
     return mounts;

@@ -24,6 +24,9 @@ void traffic_set_fields(const struct traffic *traffic, json_t *row);
  * Returns the number of its mounts. */
 size_t activity_add_node(json_t *status, const struct target *node, const char *name, int64_t now_ms);
 
+/* Adds the release of a version to the sorted set `servers` or `mounts` in the status's `releases`. */
+void activity_add_release(json_t *status, const char *list, const char *version);
+
 /* Marks the blocked mounts. Sorts these lists and `operations`, and truncates each to STATUS_ROWS_MAX rows. */
 void activity_finish(json_t *status);
 

@@ -3,12 +3,21 @@
 #include "kvcore/base/errmsg.h"
 #include "kvcore/status/rules.h"
 
-enum { NAMES_MAX = 5 };
+enum { NAMES_MAX = 5, RECONNECT_S = 5 /* by then, the sentinels have noticed that a node has started */ };
+
+enum outage_kind {
+    OUTAGE_DOWN,
+    OUTAGE_BLOCKED,     /* the daemons run, but the store's other daemons cannot reach them */
+    OUTAGE_UNREACHABLE, /* only the poller cannot */
+    OUTAGE_KINDS
+};
+
+static const char *const outage_names[] = {"hosts-down", "ports-blocked", "hosts-unreachable"};
 
 struct outage {
     const json_t *status;
-    const char *state;       /* "down" or "unreachable" */
-    json_t *failed, *others; /* the daemons in that state, and the rest; nodes come first */
+    enum outage_kind kind;
+    json_t *failed, *others; /* the daemons that it affects, and the rest; nodes come first */
     json_t *consequences;    /* the findings that the failed daemons explain */
     bool has_several_hosts;
 };
@@ -36,6 +45,37 @@ static bool has_host_failed(const struct outage *outage, const char *address)
     return outage->has_several_hosts && find_on_host(outage->failed, address) && !find_on_host(outage->others, address);
 }
 
+/* A rejected login, an expired certificate and a recent start have the same symptoms as a blocked port. */
+static bool may_be_blocked(const json_t *status)
+{
+    const json_t *shard, *row;
+    bool has_members = false;
+    for (size_t i = 0; (row = json_array_get(json_object_get(status, "checks"), i)); i++)
+        if (row_flag(row, "fault"))
+            return false;
+
+    for (size_t i = 0; (shard = json_array_get(json_object_get(status, "shards"), i)); i++)
+        for (size_t j = 0; (row = json_array_get(json_object_get(shard, "members"), j)); j++) {
+            if (row_number(row, "uptime_s") < RECONNECT_S)
+                return false;
+            has_members |= row_flag(row, "has_members_setting");
+        }
+    return has_members;
+}
+
+static bool is_affected(const struct outage *outage, const json_t *daemon)
+{
+    if (outage->kind != OUTAGE_BLOCKED)
+        return row_is(daemon, "state", outage->kind == OUTAGE_DOWN ? "down" : "unreachable");
+
+    bool is_hidden = row_is(daemon, "state", "unreachable") &&
+                     (rule_is_cut_off(daemon) || row_is(daemon, "error_code", "ECONNREFUSED"));
+    if (is_hidden && row_is(daemon, "role", "sentinel") && row_is(outage->status, "checked_by", ""))
+        return !row_is(json_object_get(outage->status, "cluster"), "error", "");
+    return (is_hidden || row_flag(daemon, "up")) &&
+           row_find(json_object_get(outage->status, "checks"), "unreachable", row_text(daemon, "address"));
+}
+
 static void add_daemons(struct outage *outage, const json_t *daemons)
 {
     json_t *daemon;
@@ -43,7 +83,7 @@ static void add_daemons(struct outage *outage, const json_t *daemons)
         const char *address = row_text(daemon, "address");
         if (!find_on_host(outage->failed, address) && !find_on_host(outage->others, address))
             outage->has_several_hosts = json_array_size(outage->failed) || json_array_size(outage->others);
-        json_array_append(row_is(daemon, "state", outage->state) ? outage->failed : outage->others, daemon);
+        json_array_append(is_affected(outage, daemon) ? outage->failed : outage->others, daemon);
     }
 }
 
@@ -56,25 +96,35 @@ static bool has_other_cause(const struct outage *outage, const json_t *shard)
 
 static bool is_consequence(const struct outage *outage, const json_t *match)
 {
-    const json_t *shard = row_find(json_object_get(outage->status, "shards"), "name", row_text(match, "shard"));
     const char *subject = row_text(match, "subject");
-    bool lacks_member = row_find(json_object_get(shard, "members"), "state", "down");
-    if (strcmp(outage->state, "unreachable") == 0)
-        return row_is(match, "kind", "unreachable") && row_find(outage->failed, "address", subject);
+    const char *name = row_is(match, "kind", "sentinel-check") ? subject : row_text(match, "shard");
+    const json_t *shard = row_find(json_object_get(outage->status, "shards"), "name", name);
+    const json_t *member;
+    bool lacks_member = false;
+    for (size_t i = 0; (member = json_array_get(json_object_get(shard, "members"), i)); i++)
+        lacks_member |= is_affected(outage, member);
+
+    if (row_is(match, "kind", "unreachable"))
+        return row_find(outage->failed, "address", subject);
+    if (outage->kind == OUTAGE_UNREACHABLE || rule_is_suspended(shard))
+        return false;
     if (row_is(match, "kind", "shard-down"))
         return lacks_member && !has_other_cause(outage, shard) && !row_flag(shard, "foreign") &&
                !row_is(rule_primary(shard), "state", "loading");
     if (row_is(match, "kind", "too-few-in-sync"))
         return lacks_member;
     if (row_is(match, "kind", "replica-lags"))
-        return row_is(rule_primary(shard), "state", "down");
+        return is_affected(outage, rule_primary(shard)) || row_find(outage->failed, "address", subject);
     if (row_is(match, "kind", "map-unreadable"))
         return row_find(outage->failed, "role", "sentinel");
     if (row_is(match, "kind", "mount-delays-writers")) /* a mount's label is HOST:MOUNTPOINT */
         return has_host_failed(outage, subject);
+    /* In a partition, a sentinel on the other side misses other members than the poller. */
+    if (row_is(match, "kind", "sentinel-check") && lacks_member && row_is(shard, "state", "down"))
+        return row_text(match, "unreachable")[0];
     if (row_is(match, "kind", "sentinel-check"))
         return row_text(match, "unreachable")[0] && row_find(outage->failed, "address", row_text(match, "unreachable"));
-    return row_is(match, "kind", "member-down");
+    return row_is(match, "kind", "member-down") && outage->kind == OUTAGE_DOWN;
 }
 
 /* --- the text --- */
@@ -104,26 +154,39 @@ static json_t *select_named(const struct outage *outage)
     return named;
 }
 
-/* Such as "b and c do not reply (connection refused)". A timeout needs no mention. */
+/* Such as "b and c do not reply (connection refused)", or only the names for a blocked port. A timeout needs no
+ * mention. */
 static void append_names(struct errmsg *text, const struct outage *outage, const json_t *named)
 {
     const json_t *first = json_array_get(named, 0), *daemon;
     size_t count = json_array_size(named);
-    bool has_one_error = true, is_down = strcmp(outage->state, "down") == 0;
+    bool has_one_error = true, is_down = outage->kind == OUTAGE_DOWN;
     for (size_t i = 0; (daemon = json_array_get(named, i)); i++)
         has_one_error &= row_is(daemon, "error", row_text(first, "error"));
     for (size_t i = 0; i < NAMES_MAX && (daemon = json_array_get(named, i)); i++) {
         const char *address = row_text(daemon, "address"), *separator = i + 1 < count ? ", " : " and ";
         bool is_host = has_host_failed(outage, address);
         errmsg_append(text, "%s%.*s", i ? separator : "", is_host ? host_len(address) : (int)strlen(address), address);
-        if (!has_one_error && !row_is(daemon, "error_code", "ETIMEDOUT"))
+        if (!has_one_error && !row_flag(daemon, "up") && !row_is(daemon, "error_code", "ETIMEDOUT"))
             errmsg_append(text, " (%s)", row_text(daemon, "error"));
     }
     if (count > NAMES_MAX)
         errmsg_append(text, " and %zu more", count - NAMES_MAX);
+    if (outage->kind == OUTAGE_BLOCKED)
+        return;
     errmsg_append(text, " %s", !is_down ? "cannot be polled from here" : count > 1 ? "do not reply" : "does not reply");
     if (has_one_error && !row_is(first, "error_code", "ETIMEDOUT"))
         errmsg_append(text, " (%s)", row_text(first, "error"));
+}
+
+/* This is why `kv sentinel check` reports a danger although the store serves. */
+static bool is_at_risk(const struct outage *outage)
+{
+    const json_t *check;
+    for (size_t i = 0; (check = json_array_get(json_object_get(outage->status, "checks"), i)); i++)
+        if (row_is(check, "level", "danger") && !row_is(check, "unreachable", ""))
+            return true;
+    return false;
 }
 
 /* Starts the text with the worst consequence for clients. Adds nothing if a shard is down only for another cause. */
@@ -152,8 +215,11 @@ static void append_impact(struct errmsg *text, const struct outage *outage)
         return;
     if (!count && row_find(outage->consequences, "kind", "map-unreadable"))
         errmsg_append(text, "The store cannot fail over: ");
+    else if (!count && !may_be_down)
+        errmsg_append(text,
+                      "The store is degraded%s: ", is_at_risk(outage) ? ", and may not survive another failure" : "");
     else if (!count)
-        errmsg_append(text, "%s", may_be_down ? "" : "The store is degraded: ");
+        return;
     else if (count >= json_array_size(shards))
         errmsg_append(text, "The store %s: ", is_down ? "is down" : "rejects writes");
     else if (count == 1)
@@ -179,29 +245,52 @@ static void append_remedy(struct errmsg *text, const struct outage *outage, cons
         is_cut_off |= rule_is_cut_off(daemon);
         has_exited |= !rule_is_cut_off(daemon);
     }
+
+    /* A node runs its sentinel, so the process is alive if that replies. */
+    const char *address = row_text(json_array_get(named, 0), "address");
+    const json_t *neighbor = find_on_host(outage->others, address);
+    if (!has_exited && has_members_setting(outage) && outage->has_several_hosts && row_flag(neighbor, "up") &&
+        row_is(neighbor, "role", "sentinel")) {
+        errmsg_append(text, "%s replies, so check whether a firewall blocks %s for this host.",
+                      row_text(neighbor, "address"), address);
+        return;
+    }
+
     if (is_cut_off)
         errmsg_append(text, "Check whether %s stopped, overloaded or cut off.%s", is_one ? "it is" : "they are",
                       has_exited ? " Start the daemons that have exited." : "");
     else
         errmsg_append(text, is_one ? "Read its log, and start it again." : "Read their logs, and start them again.");
-    if (has_members_setting(outage) && rule_lacks_sentinel_majority(outage->status))
+
+    bool is_serving = !row_find(json_object_get(outage->status, "shards"), "state", "down") && !down;
+    bool are_all_down = !json_array_size(outage->others) && json_array_size(json_object_get(outage->status, "shards"));
+    if (are_all_down || (has_members_setting(outage) && rule_lacks_sentinel_majority(outage->status)))
         errmsg_append(text, RULE_RESTORE_STORE);
     else if (down && row_find(outage->others, "role", "sentinel"))
         errmsg_append(text, " `kv sentinel status` shows what a failover waits for.");
     else if (down && may_advise_promote(outage))
         errmsg_append(text, " If the primary is lost, run `kv promote` on an in-sync replica.");
-    else if (replica && !row_find(json_object_get(outage->status, "shards"), "state", "down") && !down)
-        errmsg_append(text, "%s",
-                      has_members_setting(outage) ? RULE_REPLACE_HOST : " Remove a lost replica with `kv forget`.");
+    else if (replica && is_serving && has_members_setting(outage))
+        errmsg_append(text, " If the host is lost, %s.", lost_host_replace(row_text(replica, "address")).text);
+    else if (replica && is_serving)
+        errmsg_append(text, " Remove a lost replica with `kv forget`.");
+    else if (is_serving && row_find(outage->failed, "role", "sentinel"))
+        errmsg_append(text, " Remove a lost sentinel with `kv sentinel remove`.");
 }
 
-static json_t *describe(const struct outage *outage, const char *kind)
+static json_t *describe(const struct outage *outage)
 {
     struct errmsg text = {0}, remedy = {0};
     json_t *named = select_named(outage);
-    if (strcmp(outage->state, "down") == 0) {
+    if (outage->kind == OUTAGE_DOWN) {
         append_impact(&text, outage);
         append_remedy(&remedy, outage, named);
+    } else if (outage->kind == OUTAGE_BLOCKED) {
+        const char *source =
+            row_is(outage->status, "checked_by", "") ? "the members" : row_text(outage->status, "checked_by");
+        append_impact(&text, outage);
+        errmsg_append(&text, "%.*s cannot reach ", host_len(source), source);
+        errmsg_append(&remedy, "The daemons run, so check that the firewall opens these ports to all servers.");
     } else {
         errmsg_append(&text, "The view is incomplete: ");
         errmsg_append(&remedy, "%s", row_text(json_array_get(outage->consequences, 0), "remedy"));
@@ -210,36 +299,73 @@ static json_t *describe(const struct outage *outage, const char *kind)
     errmsg_append(&text, ".");
     json_decref(named);
     return json_pack("{s:s,s:s,s:s,s:b,s:i,s:s,s:s,s:b,s:n}", "level",
-                     row_find(outage->consequences, "level", "danger") ? "danger" : "warning", "kind", kind, "subject",
-                     "", "active", true, "age_ms", 0, "text", text.text, "remedy", remedy.text, "precaution", false,
-                     "cause");
+                     row_find(outage->consequences, "level", "danger") ? "danger" : "warning", "kind",
+                     outage_names[outage->kind], "subject", "", "active", true, "age_ms", 0, "text", text.text,
+                     "remedy", remedy.text, "precaution", false, "cause");
 }
 
 /* Returns the new finding, or NULL. */
-static json_t *find_cause(json_t *findings, const json_t *matches, const json_t *status, const char *state,
-                          const char *kind)
+static json_t *find_cause(json_t *findings, const json_t *matches, const json_t *status, enum outage_kind kind)
 {
-    struct outage outage = {status, state, json_array(), json_array(), json_array(), false};
+    struct outage outage = {status, kind, json_array(), json_array(), json_array(), false};
     json_t *row;
     for (size_t i = 0; (row = json_array_get(json_object_get(status, "shards"), i)); i++)
         add_daemons(&outage, json_object_get(row, "members"));
     add_daemons(&outage, json_object_get(status, "proxies"));
     add_daemons(&outage, json_object_get(status, "sentinels"));
     for (size_t i = 0; (row = json_array_get(matches, i)); i++)
-        if (is_consequence(&outage, row))
+        if (row_is(json_array_get(findings, i), "cause", "") && is_consequence(&outage, row))
             json_array_append(outage.consequences, json_array_get(findings, i));
-    json_t *cause = json_array_size(outage.consequences) > 1 ? describe(&outage, kind) : NULL;
+    json_t *cause = json_array_size(outage.consequences) > 1 ? describe(&outage) : NULL;
     for (size_t i = 0; cause && (row = json_array_get(outage.consequences, i)); i++)
-        row_set_text(row, "cause", kind);
+        row_set_text(row, "cause", outage_names[kind]);
     json_decref(outage.failed);
     json_decref(outage.others);
     json_decref(outage.consequences);
     return cause;
 }
 
+/* --- findings that explain others --- */
+
+static const json_t *find_finding(const json_t *findings, const char *kind, const char *subject)
+{
+    const json_t *finding;
+    for (size_t i = 0; (finding = json_array_get(findings, i)); i++)
+        if (row_is(finding, "kind", kind) && row_is(finding, "subject", subject))
+            break;
+    return finding;
+}
+
+/* Returns the finding that explains this match, or NULL. */
+static const json_t *find_explanation(const json_t *findings, const json_t *match)
+{
+    if (row_is(match, "kind", "member-down"))
+        return find_finding(findings, "not-serving", row_text(match, "shard"));
+    if (row_is(match, "kind", "replica-lags") || row_is(match, "kind", "snapshot-failed"))
+        return find_finding(findings, "log-failed", row_text(match, "subject"));
+    if (row_is(match, "lagging", ""))
+        return NULL;
+
+    const json_t *disk = find_finding(findings, "log-failed", row_text(match, "lagging"));
+    return disk ? disk : find_finding(findings, "replica-lags", row_text(match, "lagging"));
+}
+
 void causes_add(json_t *findings, const json_t *matches, const json_t *status)
 {
-    json_t *down = find_cause(findings, matches, status, "down", "hosts-down");
-    json_array_insert_new(findings, 0, find_cause(findings, matches, status, "unreachable", "hosts-unreachable"));
-    json_array_insert_new(findings, 0, down); /* does nothing with NULL */
+    json_t *outages[OUTAGE_KINDS] = {0}, *finding;
+    for (enum outage_kind kind = 0; kind < OUTAGE_KINDS; kind++)
+        if (kind != OUTAGE_BLOCKED || may_be_blocked(status))
+            outages[kind] = find_cause(findings, matches, status, kind);
+
+    for (size_t i = 0; (finding = json_array_get(findings, i)); i++) {
+        const json_t *cause = find_explanation(findings, json_array_get(matches, i));
+        if (!cause || !row_is(finding, "cause", ""))
+            continue;
+        bool is_root = row_is(cause, "cause", "");
+        row_set_text(finding, "cause", row_text(cause, is_root ? "kind" : "cause"));
+        row_set_text(finding, "cause_subject", row_text(cause, is_root ? "subject" : "cause_subject"));
+    }
+
+    for (int kind = OUTAGE_KINDS - 1; kind >= 0; kind--)
+        json_array_insert_new(findings, 0, outages[kind]); /* does nothing with NULL */
 }

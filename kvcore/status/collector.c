@@ -57,6 +57,7 @@ static struct kv_request request_for(const struct target *target, enum query que
         [QUERY_SLOWLOG] = {.op = KV_OP_SLOWLOG, .options = KV_OPT_LIMIT, .limit = STATUS_ROWS_MAX},
         [QUERY_PREFIXES] = {.op = KV_OP_PREFIXES, .length = 1, .options = KV_OPT_LIMIT, .limit = STATUS_ROWS_MAX},
         [QUERY_CONFIG] = {.op = KV_OP_CONFIG, .name = bytes_of("get"), .value = bytes_of("*")},
+        [QUERY_READY] = {.op = KV_OP_READY},
         [QUERY_SENTINELS] = {.op = KV_OP_SENTINELS},
         [QUERY_SHARDS] = {.op = KV_OP_SHARDS},
         [QUERY_NODES] = {.op = KV_OP_NODES},

@@ -373,6 +373,8 @@ bool discovery_needs(const struct discovery *discovery, const struct target *tar
                (query != QUERY_REGISTER || (map && needs_register(discovery, target)));
     if (target->kind != TARGET_NODE)
         return false;
+    if (query == QUERY_READY)
+        return row_number(info, "server.ready") == 0;
     if (query == QUERY_MAP)
         return !discovery->this_node && row_number(info, "cluster.id") > 0 &&
                (!map || (is_in_cluster(target, map) && row_number(info, "cluster.map") != (double)target->map_version));

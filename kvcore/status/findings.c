@@ -56,6 +56,7 @@ static const struct rule {
 } rules[] = {
     {"mount-delays-writers", SCOPE_MOUNT, rule_mount_blocks_writers, SEVERITY_FAULT, 0, RETRY_MS},
     {"too-few-in-sync", SCOPE_SHARD, rule_too_few_in_sync, SEVERITY_FAULT, 0, 0},
+    {"not-serving", SCOPE_SHARD, rule_not_serving, SEVERITY_FAULT, RULE_NO_LINGER, 0},
     {"shard-down", SCOPE_SHARD, rule_shard_down, SEVERITY_FAULT, RULE_SEEN_BY_SENTINELS, 0},
     {"shard-down", SCOPE_SHARD, rule_shard_lost, SEVERITY_FAULT, 0, 0},
     {"two-primaries", SCOPE_SHARD, rule_two_primaries, SEVERITY_FAULT, RULE_RACY, CONVERGE_MS},
@@ -74,6 +75,11 @@ static const struct rule {
     {"snapshot-failed", SCOPE_MEMBER, rule_snapshot_failed, SEVERITY_WARNING, 0, 0},
     {"disk-almost-full", SCOPE_MEMBER, rule_disk_almost_full, SEVERITY_WARNING, RULE_NO_LINGER, 0},
     {"history-short", SCOPE_MEMBER, rule_history_short, SEVERITY_PRECAUTION, RULE_NO_LINGER, 0},
+    {"bucket-failed", SCOPE_MEMBER, rule_bucket_failed, SEVERITY_FAULT, 0, 0},
+    {"bucket-unset", SCOPE_MEMBER, rule_bucket_unset, SEVERITY_FAULT, RULE_RACY | RULE_NO_LINGER, CONVERGE_MS},
+    {"objects-lost", SCOPE_MEMBER, rule_objects_lost, SEVERITY_WARNING, RULE_NO_LINGER, 0},
+    {"never-in-bucket", SCOPE_MEMBER, rule_never_in_bucket, SEVERITY_PRECAUTION, RULE_NO_LINGER, 0},
+    {"memory-too-small", SCOPE_MEMBER, rule_memory_too_small, SEVERITY_WARNING, RULE_NO_LINGER, 0},
     {"cache-too-small", SCOPE_MEMBER, rule_cache_too_small, SEVERITY_WARNING, 0, 0},
     {"entry-dissolved", SCOPE_MEMBER, rule_entry_dissolved, SEVERITY_CLIENT, RULE_NO_LINGER, 0},
     {"store-full", SCOPE_MEMBER, rule_store_full, SEVERITY_FAULT, 0, 0},
@@ -88,6 +94,7 @@ static const struct rule {
     {"limit-unenforced", SCOPE_MEMBER, rule_limits_unenforced, SEVERITY_PRECAUTION, RULE_NO_LINGER, 0},
     {"durability-lower", SCOPE_MEMBER, rule_durability_lower, SEVERITY_FAULT, RULE_RACY | RULE_NO_LINGER, CONVERGE_MS},
     {"settings-differ", SCOPE_MEMBER, rule_settings_differ, SEVERITY_WARNING, RULE_NO_LINGER, 0},
+    {"not-ready", SCOPE_MEMBER, rule_not_ready, SEVERITY_WARNING, RULE_RACY | RULE_NO_LINGER, 0},
     {"refused-commands", SCOPE_MEMBER | SCOPE_PROXY, rule_refused_commands, SEVERITY_CLIENT, RULE_NO_LINGER, 0},
     {"unknown-commands", SCOPE_MEMBER | SCOPE_PROXY, rule_unknown_commands, SEVERITY_CLIENT, RULE_NO_LINGER, 0},
     {"logins-fail", SCOPE_MEMBER, rule_logins_fail, SEVERITY_CLIENT, 0, 0},
@@ -154,10 +161,11 @@ static bool contains(const json_t *rows, const json_t *row)
 static void add_finding(json_t *findings, const json_t *match, enum severity severity, double age_ms)
 {
     json_array_append_new(
-        findings, json_pack("{s:s,s:s,s:s,s:b,s:I,s:s,s:s,s:b,s:O?}", "level", levels[severity][VIEW_STATUS], "kind",
-                            row_text(match, "kind"), "subject", row_text(match, "subject"), "active", !age_ms, "age_ms",
-                            (json_int_t)age_ms, "text", row_text(match, "text"), "remedy", row_text(match, "remedy"),
-                            "precaution", severity == SEVERITY_PRECAUTION, "cause", json_object_get(match, "cause")));
+        findings, json_pack("{s:s,s:s,s:s,s:b,s:I,s:s,s:s,s:b,s:O?,s:O*}", "level", levels[severity][VIEW_STATUS],
+                            "kind", row_text(match, "kind"), "subject", row_text(match, "subject"), "active", !age_ms,
+                            "age_ms", (json_int_t)age_ms, "text", row_text(match, "text"), "remedy",
+                            row_text(match, "remedy"), "precaution", severity == SEVERITY_PRECAUTION, "cause",
+                            json_object_get(match, "cause"), "cause_subject", json_object_get(match, "cause_subject")));
 }
 
 static bool lingers(const json_t *finding)
@@ -279,19 +287,81 @@ static json_t *format_row(const json_t *match, enum findings_view view)
                      is_sentinel && severity == SEVERITY_FAULT ? json_integer(1) : NULL);
 }
 
+/* Returns a new array with a match for each of the sentinels' own rows. */
+static json_t *match_advice(const json_t *advice)
+{
+    json_t *matches = json_array(), *row;
+    for (size_t i = 0; (row = json_array_get(advice, i)); i++) {
+        json_t *match = json_copy(row);
+        row_set_text(match, "kind", "sentinel-check");
+        row_set_text(match, "subject", row_text(row, "name"));
+        json_object_set(match, "row", row);
+        json_array_append_new(matches, match);
+    }
+    return matches;
+}
+
+/* Returns the level of the worst row among a finding and its consequences, or "" if the check has none of them. */
+static const char *find_worst_level(const json_t *findings, const json_t *cause)
+{
+    const char *level = row_text(json_object_get(cause, "row"), "level");
+    const json_t *finding;
+    for (size_t i = 0; (finding = json_array_get(findings, i)); i++) {
+        const json_t *row = json_object_get(finding, "row");
+        bool is_consequence = row_is(finding, "cause", row_text(cause, "kind")) &&
+                              row_is(finding, "cause_subject", row_text(cause, "subject"));
+        if (row && is_consequence && (!level[0] || !row_is(row, "level", "warning")))
+            level = row_text(row, "level");
+    }
+
+    /* The sentinel behind a blocked port reaches all others, and so reports nothing. */
+    return !level[0] && row_is(cause, "kind", "ports-blocked") ? "warning" : level;
+}
+
+/* Returns new rows, in which a cause replaces its consequences and has their worst level. A match that is part of the
+ * check has its row in the field `row`. The others still help to describe the cause. */
+static json_t *fold_rows(json_t *matches, const json_t *status)
+{
+    json_t *findings = json_copy(matches), *rows = json_array(), *finding;
+    causes_add(findings, matches, status);
+
+    for (size_t i = 0; (finding = json_array_get(findings, i)); i++) {
+        const json_t *row = json_object_get(finding, "row");
+        const char *level = find_worst_level(findings, finding);
+        /* A fault that the sentinels have found needs its own remedy. */
+        bool is_fault = row_is(row, "level", "fault") || row_number(row, "fault") > 0;
+        if (!row_is(finding, "cause", "") && !(is_fault && row_is(finding, "kind", "sentinel-check")))
+            continue;
+        if (level[0])
+            json_array_append_new(rows, json_pack("{s:s,s:s,s:o}", "name", row_text(row, "name"), "level", level,
+                                                  "text", format_line(finding)));
+    }
+    json_decref(findings);
+    return rows;
+}
+
 json_t *findings_for_check(const json_t *status, const json_t *previous, const struct findings_check *check)
 {
-    json_t *rows = json_array(), *matches = apply_rules(status, previous), *earlier = apply_rules(previous, NULL);
+    json_t *matches = apply_rules(status, previous), *earlier = apply_rules(previous, NULL);
+    json_t *all = match_advice(check->advice), *rows = check->advice ? json_copy(check->advice) : json_array();
     bool is_final = previous || !needs_rates(status);
     for (size_t i = 0; i < json_array_size(matches); i++) {
-        const json_t *match = json_array_get(matches, i);
+        json_t *match = json_array_get(matches, i);
         if (!is_in_check(status, match, check))
             continue;
         /* the grace period may have passed while the check waited for another finding */
         bool is_unconfirmed = rule_of(match)->flags & RULE_RACY && !contains(earlier, match);
         is_final &= check->elapsed_ms >= (is_unconfirmed ? STALL_WAIT_MS : rule_of(match)->grace_ms);
-        json_array_append_new(rows, format_row(match, check->view));
+        json_object_set_new(match, "row", format_row(match, check->view));
+        json_array_append(rows, json_object_get(match, "row"));
     }
+
+    if (check->folds) {
+        json_array_extend(all, matches);
+        json_decref(rows);
+        rows = fold_rows(all, status);
+    }
+    json_decref(all);
     json_decref(matches);
     json_decref(earlier);
     if (is_final)

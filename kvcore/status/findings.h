@@ -5,7 +5,6 @@
 #define KV_STATUS_FINDINGS_H
 
 #include <jansson.h>
-#include <stdbool.h>
 #include <stdint.h>
 
 enum findings_view { VIEW_STATUS, VIEW_CLUSTER_CHECK, VIEW_SENTINEL_CHECK, VIEW_COUNT };
@@ -18,6 +17,8 @@ struct findings_check {
     enum findings_view view;
     const char *shard;  /* omit the findings about other shards; "" for none */
     int64_t elapsed_ms; /* since the check's first status */
+    json_t *advice;     /* the sentinels' own rows, which come first; may be NULL */
+    bool folds;         /* one row stands for a cause and its consequences (causes.h) */
 };
 
 /* Returns all active findings as the new JSON rows of a check command. Returns NULL if the check needs another status:

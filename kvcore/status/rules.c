@@ -12,10 +12,11 @@ void rule_report(const struct rule_input *input, const char *format, ...)
     const char *text = both ? json_string_value(both) : "";
     size_t len = strcspn(text, "\n");
     json_array_append_new(input->matches,
-                          json_pack("{s:i,s:s,s:s,s:s,s:f,s:s%,s:s,s:s}", "rule", input->rule, "kind", input->kind,
+                          json_pack("{s:i,s:s,s:s,s:s,s:f,s:s%,s:s,s:s,s:s}", "rule", input->rule, "kind", input->kind,
                                     "subject", input->subject, "shard", row_text(input->shard, "name"), "age_ms",
                                     input->age_ms, "text", text, len, "remedy", text + len + (text[len] == '\n'),
-                                    "unreachable", row_text(input->row, "unreachable")));
+                                    "unreachable", row_text(input->row, "unreachable"), "lagging",
+                                    row_text(input->row, "lagging")));
     json_decref(both);
 }
 
@@ -30,6 +31,11 @@ bool rule_has_match(const json_t *matches, const char *kind, const char *subject
 const json_t *rule_primary(const json_t *shard)
 {
     return row_find(json_object_get(shard, "members"), "role", "primary");
+}
+
+bool rule_is_suspended(const json_t *shard)
+{
+    return row_flag(rule_primary(shard), "suspended") && !row_flag(shard, "monitored");
 }
 
 /* The client gives every failure to connect the code ECONNREFUSED, so only libuv's text tells a missing route. */

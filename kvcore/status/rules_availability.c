@@ -2,6 +2,7 @@
 #include "kvcore/base/limits.h"
 #include "kvcore/status/rules.h"
 #include "kvcore/text/duration.h"
+#include "kvcore/topology/readiness.h"
 
 #include <stdio.h>
 
@@ -164,21 +165,26 @@ void rule_too_few_in_sync(const struct rule_input *input)
     for (size_t i = 0; i < json_array_size(members); i++)
         in_sync += row_flag(json_array_get(members, i), "in_sync");
     if (is_complete && row_is(primary, "state", "serving") && in_sync && in_sync < row_number(primary, "min_in_sync"))
-        rule_report(
-            input,
-            "%s rejects writes: min-in-sync is %.0f, but only %.0f member%s in sync.\nBring a replica back, or lower "
-            "the setting with `kv config set min-in-sync N`.",
-            rule_title(input->shard, primary).text, row_number(primary, "min_in_sync"), in_sync,
-            in_sync == 1 ? " is" : "s are");
+        rule_report(input, "%s rejects writes: min-in-sync is %.0f, but only %.0f member%s in sync.\n%s",
+                    rule_title(input->shard, primary).text, row_number(primary, "min_in_sync"), in_sync,
+                    in_sync == 1 ? " is" : "s are",
+                    json_array_size(members) < row_number(primary, "min_in_sync")
+                        ? "Add a replica, or lower min-in-sync."
+                        : "Bring a replica back.");
 }
 
 /* --- reachability --- */
 
-static const char *removal_advice(const struct rule_input *input)
+static struct errmsg removal_advice(const struct rule_input *input)
 {
+    struct errmsg advice = {0};
     if (!has_members_setting(input->shard))
-        return " If it is lost, remove it with `kv forget`.";
-    return rule_lacks_sentinel_majority(input->status) ? RULE_RESTORE_STORE : RULE_REPLACE_HOST;
+        errmsg_append(&advice, " If it is lost, remove it with `kv forget`.");
+    else if (rule_lacks_sentinel_majority(input->status))
+        errmsg_append(&advice, RULE_RESTORE_STORE);
+    else
+        errmsg_append(&advice, " If its host is lost, %s.", lost_host_replace(input->subject).text);
+    return advice;
 }
 
 static void report_down(const struct rule_input *input)
@@ -190,7 +196,7 @@ static void report_down(const struct rule_input *input)
                 rule_is_cut_off(daemon)
                     ? "Check whether its process is stopped, its disk stalls, or its host is overloaded or cut off."
                     : "Read its log, and start it again.",
-                row_is(daemon, "role", "replica") ? removal_advice(input) : "");
+                row_is(daemon, "role", "replica") ? removal_advice(input).text : "");
 }
 
 void rule_primary_down(const struct rule_input *input)
@@ -238,6 +244,8 @@ static const char *shard_down_remedy(const json_t *shard)
         return "The sentinels promote a replica if they can; `kv sentinel status` shows what they wait for.";
     if (has_members_setting(shard))
         return "Start the members that are down. A failover needs a majority of their sentinels." RULE_RESTORE_STORE;
+    if (!row_find(json_object_get(shard, "members"), "role", "replica"))
+        return "Start the members that are down." RULE_RESTORE_STORE;
     return "Start the members that are down. If the primary is lost, run `kv promote` on an in-sync replica.";
 }
 
@@ -247,12 +255,49 @@ void rule_shard_down(const struct rule_input *input)
     const char *name = row_text(shard, "name"), *note = row_text(shard, "note");
     if (!row_is(shard, "state", "down") && !row_is(shard, "state", "failing-over"))
         return;
+    if (rule_is_suspended(shard))
+        return; /* rule_not_serving has the reason */
     if (row_is(primary, "state", "loading"))
         rule_report(input, "%s serves no clients: it is loading its data.\nWait until it has finished.",
                     rule_title(input->shard, primary).text);
     else if (json_array_size(members) != 1 || row_flag(primary, "up"))
         rule_report(input, "The shard %s%shas no serving primary%s%s.\n%s", name, name[0] ? " " : "",
                     note[0] ? ": " : "", note, shard_down_remedy(shard));
+}
+
+/* Each member knows only which ports it cannot reach itself, so all are consulted. A blocked port explains the
+ * other reasons. */
+void rule_not_serving(const struct rule_input *input)
+{
+    const json_t *members = json_object_get(input->shard, "members"), *member;
+    struct errmsg reasons = {0}, ports = {0};
+    if (!rule_is_suspended(input->shard))
+        return;
+
+    for (size_t i = 0; (member = json_array_get(members, i)); i++) {
+        const char *reason = row_text(member, "unready_reason");
+        const char *port = strstr(reason, READINESS_CANNOT_REACH);
+        if (port)
+            errmsg_append(&ports, "%s %s %s", ports.text[0] ? "," : ":", row_text(member, "address"), port);
+        if (reason[0] && row_find(members, "unready_reason", reason) == member)
+            errmsg_append(&reasons, ". %s: %s", row_text(member, "address"), reason);
+    }
+
+    rule_report(input, "The store serves no clients%s.\n%s", ports.text[0] ? ports.text : reasons.text,
+                has_members_setting(input->shard)
+                    ? "Make sure that all members run, and that the firewall opens their ports to each other."
+                    : "The node's log has the details.");
+}
+
+/* Covers the reasons of `kv ready` for which no other rule has a better remedy. */
+void rule_not_ready(const struct rule_input *input)
+{
+    if (!row_text(input->row, "unready_reason")[0] || !row_is(input->shard, "state", "ok"))
+        return;
+    if (row_find(input->matches, "subject", input->subject) || row_find(input->matches, "kind", "too-few-in-sync"))
+        return;
+    rule_report(input, "%s is not ready: %s.\nIts log has the details.", rule_title(input->shard, input->row).text,
+                row_text(input->row, "unready_reason"));
 }
 
 void rule_store_not_found(const struct rule_input *input)

@@ -1,8 +1,10 @@
-/* The rules about mounts that delay writers, logins, Redis clients, the history, and memory. */
+/* The rules about mounts that delay writers, logins, Redis clients, the history, memory, and the bucket. */
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/status/rules.h"
 #include "kvcore/text/duration.h"
+
+#include <ctype.h>
 
 enum {
     RECALL_SLOW_MS = 500, /* a healthy mount acknowledges a recall within milliseconds */
@@ -12,10 +14,12 @@ enum {
     FULL_PERCENT = 99,
     HELD_PERCENT = 10,
     FULL_ROOM_BYTES = 1 << 20,
+    UNMOVABLE_PERCENT = 75, /* of maxmemory; with a bucket, eviction starts at 87.5 % */
+    UNUSED_BUCKET_PERCENT = 50,
 };
 
 #define MOUNT_REMEDY "Check whether its kvfs process is stopped, or its host is overloaded or cut off."
-#define FULL_REMEDY  "Raise the limit with `kv config set maxmemory SIZE`, or delete keys; `kv du` shows the largest."
+#define FULL_REMEDY  "Raise the limit with %s, or delete keys; `kv du` shows the largest."
 
 /* --- mounts --- */
 
@@ -151,10 +155,38 @@ void rule_history_short(const struct rule_input *input)
 
 /* --- memory --- */
 
-/* If so, the evictions and rejections of the last interval happened at the old limit, and say nothing about the new. */
-static bool was_limit_raised(const json_t *member, const json_t *previous)
+/* Returns the member's row in a status's `buckets`, or NULL. */
+static const json_t *find_bucket(const json_t *status, const json_t *member)
 {
-    const json_t *shards = json_object_get(previous, "shards");
+    return row_find(json_object_get(status, "buckets"), "node", row_text(member, "address"));
+}
+
+static const json_t *bucket_of(const struct rule_input *input) { return find_bucket(input->status, input->row); }
+
+static bool is_bucket_failing(const struct rule_input *input) { return row_text(bucket_of(input), "error")[0]; }
+
+/* A cache with a bucket has two limits. Returns whether max-size is the one that it has reached. */
+static bool is_at_max_size(const struct rule_input *input)
+{
+    return 100 * row_number(bucket_of(input), "used_ratio") >= ALMOST_FULL_PERCENT;
+}
+
+/* The thresholds are those of the alert KvfsMemoryTooSmall. */
+static bool is_memory_too_small(const struct rule_input *input)
+{
+    const json_t *bucket = bucket_of(input);
+    return 100 * row_number(bucket, "unmovable_bytes") / row_number(input->row, "max_bytes") >= UNMOVABLE_PERCENT &&
+           100 * row_number(bucket, "used_ratio") < UNUSED_BUCKET_PERCENT;
+}
+
+/* If so, the evictions and rejections of the last interval happened at the old limit, and say nothing about the new. */
+static bool was_limit_raised(const struct rule_input *input)
+{
+    const json_t *member = input->row, *shards = json_object_get(input->previous, "shards");
+    if (row_number(bucket_of(input), "max_size_bytes") >
+        row_number(find_bucket(input->previous, member), "max_size_bytes"))
+        return true;
+
     for (size_t i = 0; i < json_array_size(shards); i++) {
         const json_t *members = json_object_get(json_array_get(shards, i), "members");
         const json_t *before = row_find(members, "address", row_text(member, "address"));
@@ -208,6 +240,39 @@ static const char *holder_hint(const struct rule_input *input)
                                           : "";
 }
 
+/* Without --save, the next restart reverts the limit. Replicas get a saved value only from sentinels. */
+static struct errmsg config_command(const struct rule_input *input, const char *setting, const char *source)
+{
+    struct errmsg command = {0};
+    bool is_alone = !json_is_boolean(json_object_get(input->row, "in_sync"));
+    bool can_save = is_alone || row_flag(input->shard, "monitored");
+    can_save &= !row_is(input->row, "mode", "embedded") && !rule_is_before_0_5(input->row);
+    can_save &= strcmp(source, "command-line") != 0;
+    if (can_save)
+        errmsg_append(&command, "`kv config set --save %s SIZE`", setting);
+    else
+        errmsg_append(&command, "`kv config set %s SIZE` and in the options for the next start", setting);
+    return command;
+}
+
+static struct errmsg maxmemory_command(const struct rule_input *input)
+{
+    return config_command(input, "maxmemory", row_text(json_object_get(input->row, "setting_sources"), "maxmemory"));
+}
+
+/* Returns the command that raises the limit which the member has reached. */
+static struct errmsg raise_command(const struct rule_input *input)
+{
+    if (is_at_max_size(input))
+        return config_command(input, "max-size", row_text(bucket_of(input), "max_size_source"));
+    return maxmemory_command(input);
+}
+
+static struct size_text reached_limit(const struct rule_input *input)
+{
+    return is_at_max_size(input) ? rule_size(bucket_of(input), "max_size_bytes") : rule_size(input->row, "max_bytes");
+}
+
 /* A low hit ratio alone is no evidence: more memory does not help with keys that are read only once. */
 void rule_cache_too_small(const struct rule_input *input)
 {
@@ -215,15 +280,17 @@ void rule_cache_too_small(const struct rule_input *input)
     double missed_percent = 100 * row_number(member, "evicted_missed_ratio");
     double evictions = row_number(member, "maxmemory_evictions_per_s");
     bool hits_well = 100 * row_number(member, "hit_ratio") >= HIT_RATIO_GOOD_PERCENT;
-    if (evictions > 0 && missed_percent >= EVICTED_MISSED_PERCENT && !hits_well &&
-        !was_limit_raised(member, input->previous))
+    if (is_bucket_failing(input) || is_memory_too_small(input))
+        return; /* their rules report the cause of the evictions */
+
+    if (evictions > 0 && missed_percent >= EVICTED_MISSED_PERCENT && !hits_well && !was_limit_raised(input))
         rule_report(input,
                     "The cache on %s is too small: at its limit of %s it evicts %.*f keys/s, and %.0f%% of them are "
                     "soon needed again.%s\n"
-                    "%s%sRaise the limit with `kv config set maxmemory SIZE`, add a shard, or store less.",
-                    input->subject, rule_size(member, "max_bytes").text, evictions < 1 ? 2 : 0, evictions,
-                    missed_percent, describe_holder(input).text, holder_hint(input),
-                    imbalance_hint(input->status, member));
+                    "%s%sRaise the limit with %s,%s or store less.",
+                    input->subject, reached_limit(input).text, evictions < 1 ? 2 : 0, evictions, missed_percent,
+                    describe_holder(input).text, holder_hint(input), imbalance_hint(input->status, member),
+                    raise_command(input).text, bucket_of(input) ? "" : " add a shard,");
 }
 
 void rule_entry_dissolved(const struct rule_input *input)
@@ -233,8 +300,9 @@ void rule_entry_dissolved(const struct rule_input *input)
         rule_report(input,
                     "The cache on %s could not keep %.0f %s whole, so a package may lack files.\n"
                     "Search the node's log for 'one package'. If a directory there is one package, remove it, and "
-                    "raise maxmemory or the limit above it. A tool's whole cache needs no action.",
-                    input->subject, count, count == 1 ? "directory" : "directories");
+                    "raise %s or the limit above it. A tool's whole cache needs no action.",
+                    input->subject, count, count == 1 ? "directory" : "directories",
+                    is_at_max_size(input) ? "max-size" : "maxmemory");
 }
 
 static double used_percent(const json_t *member)
@@ -253,7 +321,7 @@ static bool is_full(const struct rule_input *input)
 {
     const json_t *member = input->row;
     double room = row_number(member, "max_bytes") - row_number(member, "used_bytes");
-    if (row_number(member, "rejected_per_s") > 0 && !was_limit_raised(member, input->previous))
+    if (row_number(member, "rejected_per_s") > 0 && !was_limit_raised(input))
         return true;
     return row_number(member, "rejected") > 0 && is_almost_full(member) &&
            (used_percent(member) >= FULL_PERCENT || room < FULL_ROOM_BYTES);
@@ -262,12 +330,18 @@ static bool is_full(const struct rule_input *input)
 void rule_store_full(const struct rule_input *input)
 {
     const json_t *member = input->row;
+    if (is_bucket_failing(input))
+        return; /* rule_bucket_failed reports the rejections */
+
+    struct size_text used =
+        is_at_max_size(input) ? rule_size(bucket_of(input), "size_bytes") : rule_size(member, "used_bytes");
     if (is_full(input))
         rule_report(input, "%s is full and rejects writes: it uses %s of %s, and its policy %s %s.%s\n%s%s" FULL_REMEDY,
-                    rule_title(input->shard, member).text, rule_size(member, "used_bytes").text,
-                    rule_size(member, "max_bytes").text, row_text(member, "policy"),
+                    rule_title(input->shard, member).text, used.text, reached_limit(input).text,
+                    row_text(member, "policy"),
                     row_is(member, "policy", "noeviction") ? "evicts nothing" : "finds nothing to evict",
-                    describe_holder(input).text, holder_hint(input), imbalance_hint(input->status, member));
+                    describe_holder(input).text, holder_hint(input), imbalance_hint(input->status, member),
+                    raise_command(input).text);
 }
 
 void rule_store_almost_full(const struct rule_input *input)
@@ -277,7 +351,7 @@ void rule_store_almost_full(const struct rule_input *input)
         rule_report(input, "%s is %.0f%% full: it uses %s of %s, and rejects writes at the limit.%s\n%s%s" FULL_REMEDY,
                     rule_title(input->shard, member).text, used_percent(member), rule_size(member, "used_bytes").text,
                     rule_size(member, "max_bytes").text, describe_holder(input).text, holder_hint(input),
-                    imbalance_hint(input->status, member));
+                    imbalance_hint(input->status, member), raise_command(input).text);
 }
 
 /* A directory that evicts is meant to be at its limit. */
@@ -302,4 +376,129 @@ void rule_directory_full(const struct rule_input *input)
                         "Delete files there, or raise the limit with `kv policy --limit SIZE DIR`.",
                         about.subject, rule_size(limit, "used_bytes").text, rule_size(limit, "max_bytes").text);
     }
+}
+
+/* --- the bucket --- */
+
+/* A sub-replica never takes over, so it needs no bucket. */
+static const char *bucket_error_of(const struct rule_input *input, const json_t *member)
+{
+    return row_is(member, "role", "sub-replica") ? "" : row_text(find_bucket(input->status, member), "error");
+}
+
+static bool is_too_old_for_bucket(const json_t *member)
+{
+    return row_text(member, "version")[0] && strverscmp(row_text(member, "version"), "0.6.0") < 0;
+}
+
+/* Returns another member of the shard that has a bucket, if this one has none. A node that is loading has no row in
+ * `buckets` yet, so the setting decides. */
+static const json_t *find_bucket_user(const struct rule_input *input, const json_t *member)
+{
+    const json_t *other;
+    if (!(rule_lacks_bucket(member) || is_too_old_for_bucket(member)) || row_is(member, "role", "sub-replica"))
+        return NULL;
+
+    for (size_t i = 0; (other = json_array_get(json_object_get(input->shard, "members"), i)); i++)
+        if (row_text(find_bucket(input->status, other), "location")[0] && !row_is(other, "role", "sub-replica"))
+            break;
+    return other == member ? NULL : other;
+}
+
+/* Before its first upload, the primary reports a member that cannot use the bucket. That member knows the cause. */
+static bool waits_for_member(const struct rule_input *input, const json_t *primary)
+{
+    const json_t *member;
+    for (size_t i = 0; (member = json_array_get(json_object_get(input->shard, "members"), i)); i++) {
+        struct title name;
+        snprintf(name.text, sizeof name.text, " %s ", row_text(member, "address"));
+        bool has_finding = bucket_error_of(input, member)[0] || find_bucket_user(input, member);
+        if (member != primary && has_finding && strstr(bucket_error_of(input, primary), name.text))
+            return true;
+    }
+    return false;
+}
+
+/* Returns a parenthesis that names the replicas whose bucket fails, or "". */
+static struct errmsg list_failing_replicas(const struct rule_input *input)
+{
+    struct errmsg list = {0};
+    const json_t *member;
+    for (size_t i = 0; (member = json_array_get(json_object_get(input->shard, "members"), i)); i++)
+        if (member != input->row && bucket_error_of(input, member)[0])
+            errmsg_append(&list, "%s%s", list.text[0] ? " or " : " (nor can ", row_text(member, "address"));
+    if (list.text[0])
+        errmsg_append(&list, ")");
+    return list;
+}
+
+/* A replica's check depends on the primary's, so a primary that fails stands for all members. */
+void rule_bucket_failed(const struct rule_input *input)
+{
+    const json_t *primary = rule_primary(input->shard);
+    const char *error = bucket_error_of(input, input->row);
+    bool is_primary = input->row == primary, is_waiting = waits_for_member(input, primary);
+    bool has_primary_failed = (bucket_error_of(input, primary)[0] && !is_waiting) || find_bucket_user(input, primary);
+    if (!error[0] || (is_primary ? is_waiting : has_primary_failed))
+        return;
+
+    /* The node's message is "cause; remedy" (health_describe). */
+    const char *end = strrchr(error, ';'), *remedy = end && end[1] && end[2] ? end + 2 : "see the node's log";
+    bool is_disk_full = row_is(bucket_of(input), "state", "full");
+    const char *impact = is_full(input) ? ", and rejects writes" : "";
+    if (row_is(input->row, "role", "replica"))
+        impact = ", which it needs after a failover";
+    rule_report(input, "%s cannot %s%s%s: %.*s.\n%c%s.", rule_title(input->shard, input->row).text,
+                is_disk_full ? "move files to its bucket" : "use its bucket",
+                is_primary ? list_failing_replicas(input).text : "", impact,
+                (int)(end ? (size_t)(end - error) : strlen(error)), error, toupper((unsigned char)remedy[0]),
+                remedy + 1);
+}
+
+/* Once the store has files in the bucket, such a member reports an error itself. */
+void rule_bucket_unset(const struct rule_input *input)
+{
+    const json_t *other = find_bucket_user(input, input->row);
+    if (!other || is_bucket_failing(input))
+        return;
+
+    bool is_old = is_too_old_for_bucket(input->row);
+    rule_report(input, "%s %s, but %s has one, so no file can move there.\n%s.",
+                rule_title(input->shard, input->row).text, is_old ? "is too old for a bucket" : "has no bucket",
+                row_text(other, "address"),
+                is_old ? "Upgrade it"
+                       : "Give all members the settings bucket and max-size, for example with `kv config set --save`");
+}
+
+void rule_objects_lost(const struct rule_input *input)
+{
+    double count = row_number(bucket_of(input), "recently_lost");
+    if (count > 0)
+        rule_report(input,
+                    "The cache on %s has evicted files, because %.0f %s missing or damaged in the bucket '%s'.\n"
+                    "Check its storage, and that no other program or lifecycle rule changes it.",
+                    input->subject, count, count == 1 ? "object was" : "objects were",
+                    row_text(bucket_of(input), "location"));
+}
+
+void rule_never_in_bucket(const struct rule_input *input)
+{
+    if (row_number(bucket_of(input), "never_bytes") > 0 && !is_bucket_failing(input))
+        rule_report(input,
+                    "The cache on %s still has %s below user.kv.evict=never in its bucket, where it could be lost.\n"
+                    "If that amount does not fall, make room for it with %s.",
+                    input->subject, rule_size(bucket_of(input), "never_bytes").text, maxmemory_command(input).text);
+}
+
+void rule_memory_too_small(const struct rule_input *input)
+{
+    const json_t *bucket = bucket_of(input);
+    if (is_memory_too_small(input))
+        rule_report(
+            input,
+            "The cache on %s fills its memory at a size of %s, long before its max-size of %s: inodes and files "
+            "that cannot move to the bucket use %s of %s.\nRaise the memory limit with %s.",
+            input->subject, rule_size(bucket, "size_bytes").text, rule_size(bucket, "max_size_bytes").text,
+            rule_size(bucket, "unmovable_bytes").text, rule_size(input->row, "max_bytes").text,
+            maxmemory_command(input).text);
 }

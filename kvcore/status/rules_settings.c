@@ -121,6 +121,13 @@ static bool has_value(const json_t *member, const char *name, const char *value)
     return row_is(json_object_get(member, "settings"), name, value);
 }
 
+bool rule_lacks_bucket(const json_t *member)
+{
+    const json_t *settings = json_object_get(member, "settings");
+    return json_object_get(settings, "max-size") &&
+           (row_is(settings, "max-size", "") || row_is(settings, "max-size", "0"));
+}
+
 static bool has_source(const json_t *member, const char *name, const char *source)
 {
     return row_is(json_object_get(member, "setting_sources"), name, source);
@@ -177,6 +184,8 @@ static bool is_exempt(const struct rule_input *input, const json_t *reference, c
 {
     if (strcmp(name, "maxmemory") == 0)
         return has_lower_limit(input);
+    if (strcmp(name, "max-size") == 0)
+        return rule_lacks_bucket(input->row) || rule_lacks_bucket(reference);
     if (strcmp(name, "durability") == 0)
         return find_synced_member(input);
     if (strcmp(name, "save") == 0) /* a rolling upgrade */

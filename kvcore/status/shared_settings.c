@@ -9,6 +9,7 @@ static const struct shared_setting {
     bool is_cluster_wide;
 } settings[] = {
     {.name = "maxmemory"},
+    {.name = "max-size"},
     {.name = "maxmemory-policy", .info_field = "memory.policy", .is_cluster_wide = true},
     {.name = "durability", .info_field = "persistence.durability", .is_cluster_wide = true},
     {.name = "persistence", .info_field = "persistence.mode"},

@@ -3,6 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/status/activity.h"
+#include "kvcore/status/buckets.h"
 #include "kvcore/status/limits.h"
 #include "kvcore/status/shared_settings.h"
 #include "kvcore/status/summary_cluster.h"
@@ -150,6 +151,20 @@ static void describe_replication(const struct summary *summary, const struct lay
     row_set_text(row, "note", row_text(member->row, "note"));
 }
 
+/* A suspended node rejects all clients, although it may be the primary of its replicas. In a cluster, the rules about
+ * slots report that. */
+static void describe_readiness(const struct summary *summary, const struct target *node, json_t *row)
+{
+    bool is_unready = row_number(target_last(node, QUERY_INFO), "server.ready") == 0;
+    const json_t *reply = is_unready ? target_current(node, QUERY_READY, summary->now_ms)->now : NULL;
+    bool is_suspended = row_number(reply, "suspended") > 0 && !summary->discovery->map;
+
+    row_set_text(row, "unready_reason", row_text(reply, "reason"));
+    json_object_set_new(row, "suspended", json_boolean(is_suspended));
+    if (is_suspended && row_is(row, "state", "serving"))
+        row_set_text(row, "state", "waiting");
+}
+
 static void describe_configuration(json_t *row, const json_t *info, const json_t *config)
 {
     unsigned long long fingerprint = (unsigned long long)row_integer(info, "clients.users_mark");
@@ -166,13 +181,17 @@ static json_t *describe_member(struct summary *summary, const struct layout_shar
                                const struct layout_member *member)
 {
     const struct sample *info = target_current(member->target, QUERY_INFO, summary->now_ms);
+    const json_t *config = target_current(member->target, QUERY_CONFIG, summary->now_ms)->now;
     const char *log_state = row_text(info->now, "persistence.log_state");
     json_t *row = describe_daemon(summary, member->target);
     double values[MEASURES];
     describe_replication(summary, shard, member, row);
+    describe_readiness(summary, member->target, row);
     describe_load(row, info, values);
+    row_set_text(row, "mode", row_text(info->now, "server.mode"));
     row_set_text(row, "policy", row_text(info->now, "memory.policy"));
-    describe_configuration(row, info->now, target_current(member->target, QUERY_CONFIG, summary->now_ms)->now);
+    describe_configuration(row, info->now, config);
+    buckets_add_node(summary->status, info, config, row_text(row, "address"));
     row_set_integer(row, "rejected", row_number(info->now, "keyspace.refused"));
     row_set_integer(row, "evicted", row_number(info->now, "keyspace.evicted"));
     row_set_integer(row, "dissolved_entries", row_number(info->now, "keyspace.dissolved_entries"));
@@ -320,6 +339,23 @@ static struct traffic total_traffic(const struct summary *summary, enum kv_op op
     return traffic;
 }
 
+static void add_releases(json_t *status, const json_t *daemons)
+{
+    const json_t *daemon;
+    for (size_t i = 0; (daemon = json_array_get(daemons, i)); i++)
+        if (row_text(daemon, "version")[0])
+            activity_add_release(status, "servers", row_text(daemon, "version"));
+}
+
+static void add_server_releases(json_t *status)
+{
+    const json_t *shard;
+    for (size_t i = 0; (shard = json_array_get(json_object_get(status, "shards"), i)); i++)
+        add_releases(status, json_object_get(shard, "members"));
+    add_releases(status, json_object_get(status, "sentinels"));
+    add_releases(status, json_object_get(status, "proxies"));
+}
+
 static void add_totals(struct summary *summary)
 {
     json_t *totals = list_of(summary, "totals");
@@ -369,10 +405,11 @@ static void add_sentinel_rows(struct summary *summary)
         const json_t *check = json_array_get(checks, i);
         if (is_about_store(summary, check))
             json_array_append_new(list_of(summary, "checks"),
-                                  json_pack("{s:s,s:s,s:b,s:s,s:O?}", "shard", row_text(check, "name"), "level",
+                                  json_pack("{s:s,s:s,s:b,s:s,s:O?,s:O?}", "shard", row_text(check, "name"), "level",
                                             row_text(check, "level"), "fault", row_number(check, "fault") > 0, "text",
                                             row_text(check, "text"), "unreachable",
-                                            json_object_get(check, "unreachable")));
+                                            json_object_get(check, "unreachable"), "lagging",
+                                            json_object_get(check, "lagging")));
     }
 }
 
@@ -447,6 +484,7 @@ json_t *summary_build(const struct discovery *discovery, const struct summary_ti
     if (!summary.status)
         return NULL;
     set_error(&summary);
+    json_object_set_new(summary.status, "releases", json_pack("{s:[],s:[]}", "servers", "mounts"));
     for (size_t i = 0; i < sizeof lists / sizeof lists[0]; i++)
         json_object_set_new(summary.status, lists[i], json_array());
     for (int i = 0; i < MEASURES; i++)
@@ -456,8 +494,10 @@ json_t *summary_build(const struct discovery *discovery, const struct summary_ti
     if (discovery->map)
         summary_cluster_add(summary.status, previous, discovery, time->now_ms);
     add_other_daemons(&summary);
+    add_server_releases(summary.status);
     add_totals(&summary);
     activity_finish(summary.status);
+    row_set_text(summary.status, "checked_by", summary.sentinel ? discovery_name(discovery, summary.sentinel) : "");
     if (summary.sentinel)
         add_sentinel_rows(&summary);
     add_observed_events(&summary, previous, time->wall_ms);

@@ -20,6 +20,7 @@ enum query {
     QUERY_SLOWLOG,
     QUERY_PREFIXES,
     QUERY_CONFIG,
+    QUERY_READY, /* only while `info` says that the node is not ready */
     QUERY_SENTINELS,
     QUERY_SHARDS,
     QUERY_NODES,

@@ -25,6 +25,10 @@ static enum lock_index find_index(const struct locks *locks, uint64_t id)
     if (!inode || !S_ISREG(inode->mode))
         return LOCK_INDEX_NONE;
 
+    /* An index is never uploaded, and a lock request could not wait for the bucket. */
+    if (cold_count(inode_cold(inode), 0, WAL_HEAD_BYTES))
+        return LOCK_INDEX_NONE;
+
     /* The head is in one piece, because SQLite has written all of it. */
     if (!tree_value(inode, 0, WAL_HEAD_BYTES, &head, 1, &bytes))
         return LOCK_INDEX_EMPTY_FILE;

@@ -2,6 +2,7 @@
 
 #include <ctype.h>
 #include <errno.h>
+#include <stdckdint.h>
 #include <stddef.h>
 #include <stdio.h>
 #include <string.h>
@@ -19,14 +20,14 @@ static int number_parse(const char **text, int64_t scale, int64_t *ret_value)
     if (!isdigit((unsigned char)*at))
         return -EINVAL;
     for (; isdigit((unsigned char)*at); at++)
-        if (__builtin_mul_overflow(value, 10, &value) || __builtin_add_overflow(value, *at - '0', &value))
+        if (ckd_mul(&value, value, 10) || ckd_add(&value, value, *at - '0'))
             return -EINVAL;
-    if (__builtin_mul_overflow(value, scale, &value))
+    if (ckd_mul(&value, value, scale))
         return -EINVAL;
     if (*at == '.')
         for (at++; isdigit((unsigned char)*at); at++) {
             int64_t part = (*at - '0') * scale / 10;
-            if (__builtin_add_overflow(value, part, &value))
+            if (ckd_add(&value, value, part))
                 return -EINVAL;
             scale /= 10;
         }
@@ -65,7 +66,7 @@ int duration_parse(const char *text, int64_t *ret_ms)
         if (strchr("abcdefghijklmnopqrstuvwxyz", *text) == NULL)
             return -EINVAL;
         text += unit_len;
-        if (__builtin_add_overflow(total_ms, part_ms, &total_ms))
+        if (ckd_add(&total_ms, total_ms, part_ms))
             return -EINVAL;
     } while (*text);
     *ret_ms = total_ms;

@@ -2,6 +2,7 @@
 
 #include <ctype.h>
 #include <errno.h>
+#include <stdckdint.h>
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
@@ -32,8 +33,7 @@ bool size_parse(const char *text, uint64_t *ret_bytes)
     text += letter && tolower((unsigned char)text[0]) == 'i';
     if (text[0] && strcasecmp(text, "b") != 0)
         return false;
-    if (__builtin_mul_overflow(number, factor, &bytes) ||
-        __builtin_add_overflow(bytes, (uint64_t)(fraction * (double)factor), &bytes))
+    if (ckd_mul(&bytes, number, factor) || ckd_add(&bytes, bytes, (uint64_t)(fraction * (double)factor)))
         return false;
     *ret_bytes = bytes;
     return true;

@@ -345,3 +345,5 @@ int tls_new(const struct tls_settings *settings, enum tls_side side, struct tls 
 }
 
 const char *tls_cert_path(const struct tls *tls) { return ((const struct tls_state *)tls)->settings.cert; }
+
+void tls_disable_cleanup_at_exit(void) { OPENSSL_init_crypto(OPENSSL_INIT_NO_ATEXIT, NULL); }

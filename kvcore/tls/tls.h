@@ -23,4 +23,7 @@ int tls_new(const struct tls_settings *settings, enum tls_side side, struct tls 
  * not, so that the caller can try the files first. */
 void tls_save_backups(struct tls *tls);
 
+/* Keeps OpenSSL usable by other threads while the process exits. Call this before any other use of OpenSSL. */
+void tls_disable_cleanup_at_exit(void);
+
 #endif

@@ -2,8 +2,11 @@
 #ifndef KV_TOPOLOGY_LOST_HOST_H
 #define KV_TOPOLOGY_LOST_HOST_H
 
-#define LOST_HOST_REPLACE                                                                                              \
-    "add a new host, and then run `kv setup remove HOST` (in a store without kv setup, `kv member remove HOST`)"
+#include "kvcore/base/errmsg.h"
+
 #define LOST_HOST_RESTORE "see \"Restore onto new hosts\" in the manual's recovery.md"
+
+/* Returns the advice for the host of the daemon at `address`, which is HOST:PORT. */
+struct errmsg lost_host_replace(const char *address);
 
 #endif

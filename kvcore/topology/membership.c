@@ -171,7 +171,9 @@ void membership_decode(struct decode *decode, struct membership *ret_membership)
         member_address_normalize(ret_membership->addresses[i]);
         decode->bad |= !config->members[i].node || index_of(config, config->members[i].node) != i;
     }
-    decode->bad |= config->version && !has_primary(config);
+
+    /* Version 0 means that there is no configuration. With an epoch, it would count as newer than a valid one. */
+    decode->bad |= config->version ? !has_primary(config) : config->epoch || config->primary;
     if (!peer_codec_has_more(decode))
         return; /* written by a version of kvfs that had no sentinels */
     config->cause = (enum epoch_cause)decode_varint_to(decode, CAUSE_UNCLEAN_FAILOVER);

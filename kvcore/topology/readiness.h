@@ -10,8 +10,10 @@
 #include "kvcore/base/errmsg.h"
 #include "kvcore/os/disk_health.h"
 
-#include <stdbool.h>
 #include <stdint.h>
+
+/* Ends the reason of a member that waits for a blocked port, and is followed by the address. */
+#define READINESS_CANNOT_REACH "cannot reach "
 
 enum readiness_role { READINESS_STANDALONE, READINESS_JOINING, READINESS_REPLICA, READINESS_PRIMARY };
 enum readiness_link { READINESS_LINK_DOWN, READINESS_LINK_FULL_SYNC, READINESS_LINK_STREAMING };

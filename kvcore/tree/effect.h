@@ -50,6 +50,9 @@ enum effect_kind {
     EFFECT_ALIGN,
     /* value: updates the shard's slot ownership (kvcore/store/state/slot_ownership.h), not the tree */
     EFFECT_SLOT_OWNERSHIP,
+    /* The next two move a range of a file to or from a bucket (cold.h). Its contents, times and version stay. */
+    EFFECT_UPLOADED,   /* id, value: adds the extent that `value` encodes */
+    EFFECT_DOWNLOADED, /* id, offset, value: replaces the extents in a range by their bytes */
 };
 
 enum effect_flag {

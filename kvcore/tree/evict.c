@@ -15,6 +15,7 @@ enum {
     NORMAL_PASSES = 5,
     LATER_STAGE_PASSES = 2, /* one probes, and one evicts without a cutoff */
     PASSES_MAX = NORMAL_PASSES + EVICT_LAST * LATER_STAGE_PASSES,
+    NAMES_PER_STEP = 4,  /* walking a name costs much less than visiting an inode */
     EMPTIED_SHARE = 8,   /* volatile-ttl evicts emptied directories first once they exceed 1/8 of the inodes */
     EARLIEST_LEAVES = 3, /* volatile-ttl searches these leaves of the expiry index for every victim */
 };
@@ -98,32 +99,48 @@ enum inode_class evict_classify_in_scope(const struct evict *evict, const struct
 {
     if (scope == SCOPE_NEVER || is_excluded_by_policy(evict, inode))
         return CLASS_PROTECTED;
+
+    /* Under LRU and LFU, an empty directory in a unit is evicted only with that unit. */
     if (is_empty_dir(inode) && (scope == SCOPE_DEFAULT || evict->lrulfu.kind == LRULFU_NONE))
         return classify_empty_dir(evict, inode);
+
     if (scope == SCOPE_UNIT_MEMBER)
         return CLASS_UNIT_MEMBER;
     if (scope == SCOPE_UNIT || inode_is_file(inode))
         return CLASS_CANDIDATE;
+
+    /* Any other directory can be evicted only once it is empty. */
     if (inode_is_dir(inode))
         return CLASS_OTHER;
+
+    /* This leaves symlinks and special files, on which programs rely (evict.h). */
     return is_top_level(inode) ? CLASS_PROTECTED : CLASS_SECONDARY;
 }
 
+/* Returns how the store's hand treats the inode, considering all its names. May update the layout of an entry. */
 static enum inode_class classify(const struct evict_search *search, const struct inode *inode)
 {
     const struct evict *evict = search->evict;
     const struct tree *tree = search->tree;
     const struct inode *unit;
+
+    /* The hand classifies every inode, so the usual case skips the ancestors: a file with one name, in a store without
+     * settings or entries. */
     if (!tree->has_settings && !tree->has_entries && inode_is_file(inode) && inode_embeds_name(inode))
         return is_excluded_by_policy(evict, inode) ? CLASS_PROTECTED : CLASS_CANDIDATE;
+
+    /* Eviction removes names, and these have none. An unlinked inode keeps its memory until its holds are released. */
     if (inode->id == ROOT_ID)
         return CLASS_OTHER;
     if (inode_nlink(inode) == 0)
         return CLASS_PROTECTED;
+
+    /* "never" and "unit" take precedence over entries. A file belongs to an entry if any of its names does. */
     enum evict_scope scope = dir_policy_scope(tree, inode, &unit);
     for (const struct dentry *name = inode_first_dentry(inode); name && tree->has_entries && scope == SCOPE_DEFAULT;
          name = inode_next_dentry(name))
         scope = evict_scope_by_entry(search, name);
+
     return evict_classify_in_scope(evict, inode, scope);
 }
 
@@ -188,19 +205,27 @@ static bool is_member_allowed(const struct evict_search *search, const struct in
 enum victim_check evict_check_victim(const struct evict_search *search, struct inode *victim)
 {
     struct evict_owner *owner = search->owner;
-    bool probes = (search->evict->lrulfu.kind != LRULFU_NONE && !dir_policy_is_damaged(victim)) || is_empty_dir(victim),
-         probed = false;
-    if (!inode_is_dir(victim))
-        return !is_allowed(search, victim)             ? CHECK_BLOCKED
-               : probes && owner->probe(owner, victim) ? CHECK_PROBED
-                                                       : CHECK_READY;
+
+    /* A damaged package is evicted even if it is in use, so that its program fetches it again. */
+    bool spares_used = search->evict->lrulfu.kind != LRULFU_NONE && !dir_policy_is_damaged(victim);
+    bool probes = spares_used || is_empty_dir(victim);
+
+    if (!inode_is_dir(victim)) {
+        if (!is_allowed(search, victim))
+            return CHECK_BLOCKED;
+        return probes && owner->probe(owner, victim) ? CHECK_PROBED : CHECK_READY;
+    }
+
+    /* A unit is evicted whole, so one exempt member blocks it. The walk continues after a cached member, because a read
+     * of any member must become visible before the hand returns. */
+    bool was_cached = false;
     for (const struct dentry *name = inode_dir_dentry(victim); name; name = tree_next_in_subtree(victim, name)) {
         liveness_report(LIVENESS_COMPONENT_BYTES);
         if (!is_member_allowed(search, dentry_inode(name)))
             return CHECK_BLOCKED;
-        probed |= probes && owner->probe(owner, dentry_inode(name));
+        was_cached |= probes && owner->probe(owner, dentry_inode(name));
     }
-    return probed ? CHECK_PROBED : CHECK_READY;
+    return was_cached ? CHECK_PROBED : CHECK_READY;
 }
 
 /* --- the clock hand --- */
@@ -287,25 +312,31 @@ static inline bool is_due(const struct evict_search *search, const struct inode 
 static bool visit_candidate(const struct evict_search *search, struct inode *inode, enum evict_priority priority)
 {
     struct evict *evict = search->evict;
+
     if (is_due(search, inode)) {
         enum victim_check check = evict_check_victim(search, inode);
-        if (check != CHECK_PROBED) {
-            if (check == CHECK_BLOCKED && evict->policy == EVICT_LRU) /* a locked unit is in use */
+        if (check == CHECK_BLOCKED) {
+            if (evict->policy == EVICT_LRU && !search->owner->spares_idle) /* a locked unit is in use */
                 lrulfu_cap_idleness(&evict->lrulfu, inode, 0);
-            if (check == CHECK_BLOCKED)
-                return false;
+            return false;
+        }
+
+        if (check == CHECK_READY) {
             count_candidate(evict, evict->policy == EVICT_LRU ? 0 : LRULFU_MAX - LRULFU_INITIAL);
             evict->current.victims++;
             return true;
         }
+
+        /* A client has it cached, so it may be in use although it seems idle. */
         defer_eviction(evict, inode);
     } else if (!allows(search, priority)) {
-        return false;
+        return false; /* not counted, because the cutoff must select inodes that can be evicted */
     } else if (is_probe_due(evict, inode) && search->owner->probe(search->owner, inode)) {
         /* A client may have read it from its cache until now. The next pass can start before that client reports. */
         if (evict->policy == EVICT_LRU && evict->cutoff != CUTOFF_UNKNOWN)
             lrulfu_cap_idleness(&evict->lrulfu, inode, 0);
     }
+
     count_candidate(evict, lrulfu_idleness(&evict->lrulfu, inode));
     return false;
 }
@@ -320,31 +351,41 @@ static void count_protected(const struct evict_search *search, const struct inod
 {
     struct evict_pass *pass = &search->evict->current;
     struct evict_owner *owner = search->owner;
-    uint64_t bytes = inode_memory_bytes(inode);
+    uint64_t bytes = inode_total_bytes(inode);
     pass->protected_bytes += bytes;
     if (inode_nlink(inode) == 0 && owner->is_only_queried && owner->is_only_queried(owner, inode))
         pass->queried_bytes += bytes;
 }
 
-/* Returns whether the inode is the victim. */
+/* Counts the inode in the statistics of the current pass, and returns whether it is the victim. */
 static bool visit(const struct evict_search *search, struct inode *inode)
 {
     struct evict *evict = search->evict;
     enum inode_class kind = classify(search, inode);
     enum evict_priority priority = priority_of(kind, search->owner, inode);
+
     if (priority == EVICT_LOCKED) {
         count_protected(search, inode);
         return false;
     }
+
+    /* volatile-ttl and noeviction find their victims in indexes. Their hand only measures the protected memory. */
     if (evict->lrulfu.kind == LRULFU_NONE)
         return false;
+
+    /* At the rate of the last pass, replacing the whole cache takes candidates / victims passes. */
     if (evict->policy == EVICT_LFU && evict->last.victims)
         lrulfu_decay(&evict->lrulfu, inode, (unsigned)(DECAY_TURNOVERS * evict->last.candidates / evict->last.victims));
+
     if (kind == CLASS_SECONDARY)
         evict->current.secondary_bytes += evict_secondary_bytes(inode);
+
+    /* A member is never a victim itself, but a read of it must become visible to keep its unit. */
     if (kind == CLASS_UNIT_MEMBER && is_probe_due(evict, inode))
         search->owner->probe(search->owner, inode);
-    if (kind != CLASS_CANDIDATE && !(kind == CLASS_SECONDARY && has_excess_secondary(search)))
+
+    bool is_eligible = kind == CLASS_CANDIDATE || (kind == CLASS_SECONDARY && has_excess_secondary(search));
+    if (!is_eligible)
         return false;
     if (visit_candidate(search, inode, priority))
         return true;
@@ -436,33 +477,58 @@ static struct inode *take_emptied(const struct evict_search *search)
     struct evict *evict = search->evict;
     struct inode *dir = evict->next_id ? tree_find(search->tree, evict->next_id) : NULL;
     evict->next_id = 0;
-    if (!dir || !(is_empty_dir(dir) || (evict->lrulfu.kind != LRULFU_NONE && dir_policy_is_damaged(dir))) ||
-        classify(search, dir) != CLASS_CANDIDATE ||
-        (evict->policy == EVICT_LRU && is_empty_dir(dir) && lrulfu_idleness(&evict->lrulfu, dir) < evict->cutoff))
+    if (!dir)
         return NULL;
+
+    /* The id may be from an earlier request, so the directory may have been filled or protected since. */
+    bool is_empty = is_empty_dir(dir);
+    bool is_removable = is_empty || (evict->lrulfu.kind != LRULFU_NONE && dir_policy_is_damaged(dir));
+    if (!is_removable || classify(search, dir) != CLASS_CANDIDATE)
+        return NULL;
+
+    /* A directory can have been used more recently than the last file in it, so the cutoff applies to it too. */
+    if (evict->policy == EVICT_LRU && is_empty && lrulfu_idleness(&evict->lrulfu, dir) < evict->cutoff)
+        return NULL;
+
     enum victim_check check = evict_check_victim(search, dir);
     if (check == CHECK_PROBED)
         defer_eviction(evict, dir);
     return check == CHECK_READY ? dir : NULL;
 }
 
+static void charge_walks(struct evict_owner *owner, uint64_t *steps)
+{
+    uint64_t walked_steps = owner->walked_names / NAMES_PER_STEP;
+    *steps -= walked_steps < *steps ? walked_steps : *steps;
+    owner->walked_names = 0;
+}
+
+/* Moves the hand to the next victim under LRU or LFU. Passes without a victim advance the stage, so a file that is new
+ * or open for writing is evicted only if nothing else can be. Returns NULL after the last stage or the last step. */
 static struct inode *next_by_idleness(struct evict_search *search, uint64_t *steps)
 {
     struct evict *evict = search->evict;
     for (unsigned passes = 0; *steps > 0;) {
         struct inode *victim = visit_queued(search, steps);
+        charge_walks(search->owner, steps);
         if (victim || *steps == 0)
             return victim;
+
         if (advance_hand(search, steps))
             continue;
         end_pass(evict);
+
+        /* A probe has changed priorities, so the passes so far do not show that this stage has no victim. */
         if (search->owner->has_deferred && !is_last_resort(search))
             passes = 0;
         search->owner->has_deferred = false;
+
+        /* Without candidates, the remaining passes of the first stage would have nothing to count or probe. */
         bool was_whole_pass = ++passes > 1; /* a search may start in the middle of a pass */
         bool has_candidates = evict->last.candidates || has_excess_secondary(search);
         if (was_whole_pass && !has_candidates && passes < NORMAL_PASSES)
             passes = NORMAL_PASSES;
+
         if (passes == PASSES_MAX)
             break;
         if (passes >= NORMAL_PASSES)
@@ -542,10 +608,14 @@ static struct inode *next_expiring(const struct evict_search *search, uint64_t *
     struct expiry_key position = EXPIRY_START;
     struct inode *victim = NULL;
     uint64_t visited = 0, count = search->tree->expiry.files.count;
+
+    /* The first leaves are searched every time, because the cursor would miss a new file that expires early. */
     for (int i = 0; !victim && visited < count && i < EARLIEST_LEAVES; i++)
         victim = victim_in_leaf(search, &position, &visited);
     if (victim)
         return victim;
+
+    /* Those files are all exempt. The cursor stays at the leaf of a victim, which may contain the next one too. */
     if (evict->victims_until_rewind == 0)
         evict->next_expiring = EXPIRY_START;
     position = evict->next_expiring;
@@ -554,6 +624,7 @@ static struct inode *next_expiring(const struct evict_search *search, uint64_t *
             break;
         evict->victims_until_rewind += evict->victims_until_rewind <= count / EXPIRY_NODE_MAX;
     }
+
     evict->victims_until_rewind -= victim && evict->victims_until_rewind;
     *steps -= visited < *steps ? visited : *steps;
     return victim;

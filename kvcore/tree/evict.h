@@ -76,6 +76,8 @@ struct evict_owner {
     int64_t now_ns;
     /* Returns whether only a pending in-use query holds the unlinked inode. May be NULL. */
     bool (*is_only_queried)(struct evict_owner *owner, const struct inode *inode);
+    bool spares_idle;      /* `priority` also exempts inodes that are not in use, so an exempt one must keep its age */
+    uint64_t walked_names; /* `priority` adds the names that it has visited, which a search then counts as steps */
 };
 
 /* Statistics of one pass of the clock hand. */
@@ -130,6 +132,7 @@ enum { EVICT_RECENT_PERIODS = 11 }; /* a turnover and a quarter, and the current
 struct evict_recent {
     int64_t start_ns[EVICT_RECENT_PERIODS]; /* 0 for a period before the first */
     uint64_t bytes[2];
+    uint64_t small_bytes; /* with a bucket: the part of bytes[0] that probably stays in memory */
 };
 
 struct evict {

@@ -190,10 +190,17 @@ static uint64_t age_candidate(const struct evict_search *search, const struct ev
     struct inode *top = dentry_inode(top_name);
     unsigned idleness = lrulfu_idleness(lrulfu, top);
     bool is_lru = lrulfu->kind == LRULFU_LRU;
+
+    /* Each pass is a tick of LRU. An LFU count must outlast many passes, so it drops only in a few of them. */
     bool ages = is_lru || lrulfu_one_in(lrulfu, DECAY_TURNOVERS * EVICT_STEPS_PER_VICTIM);
     bool probes = is_probe_due_below(lrulfu, has_early_cutoff(hand, lrulfu) ? idleness + 1 : idleness);
-    bool walks =
-        inode_is_dir(top) && (is_lru ? idleness <= PROBE_AGE_MIN || !inode_dir_part(top)->is_probed : ages || probes);
+
+    bool walks = inode_is_dir(top);
+    if (walks && is_lru)
+        walks = idleness <= PROBE_AGE_MIN || !inode_dir_part(top)->is_probed;
+    else if (walks)
+        walks = ages || probes;
+
     uint64_t visited = 0;
     for (const struct dentry *name = top_name; name; name = walks ? tree_next_in_subtree(top, name) : NULL, visited++) {
         liveness_report(LIVENESS_COMPONENT_BYTES);
@@ -202,6 +209,8 @@ static uint64_t age_candidate(const struct evict_search *search, const struct ev
         if (probes)
             search->owner->probe(search->owner, dentry_inode(name));
     }
+
+    /* An access to the unit or to a member clears this flag. */
     if (is_lru && walks && probes)
         inode_dir_part(top)->is_probed = true;
     return visited - 1;
@@ -259,17 +268,23 @@ static const struct dentry *step_hand(struct evict_search *search, const struct 
 {
     const struct dentry *name = *at;
     const struct inode *inode = dentry_inode(name);
+
+    /* The first classification of an entry reads its names, so it counts as more than one step. */
     bool needs_layout = dir_policy_may_be_entry(inode) && inode_dir_part(inode)->layout == LAYOUT_UNKNOWN;
     uint64_t cost = 1 + (needs_layout ? MIN(dir_count(inode_dir(inode)), LAYOUT_STEPS_MAX) : 0);
+
     enum inode_class kind = classify_name(search, name);
     bool is_candidate = count_name(search, hand, name, kind) && search->evicts;
     bool is_victim = is_candidate && visit_candidate(search, hand, name, &cost);
     if (kind == CLASS_CANDIDATE && search->evicts && search->evict->lrulfu.kind != LRULFU_NONE)
         evict_probe_if_entry(search, dentry_inode(name));
+
+    /* A candidate is counted and evicted with its contents, so the hand does not enter it. */
     const struct dentry *next = next_name(top, name, kind != CLASS_CANDIDATE);
     if (!next)
         end_hand_pass(hand, &search->evict->lrulfu);
     *at = next ? next : dir_next(inode_dir(top), NULL);
+
     *steps -= cost < *steps ? cost : *steps;
     hand->fruitless_steps += cost;
     return is_victim ? name : NULL;
@@ -282,22 +297,30 @@ const struct dentry *evict_next_below(struct evict *evict, const struct tree *tr
     const struct dentry *at = resume_at(tree, top, &hand->position), *victim = NULL;
     if (!at)
         return NULL;
+
+    /* The ranks of different policies are not comparable, so the hand starts a new pass to sample them again. */
     if (hand->policy != evict->policy) {
         hand->policy = evict->policy;
         hand->cutoff = HIGHEST_RANK;
         hand->current = (struct evict_hand_pass){0};
         at = dir_next(inode_dir(top), NULL); /* the rest of a pass may have only hot files */
     }
+
     while (!victim && *steps > 0 && hand->fruitless_passes < HAND_PASSES_MAX) {
         search.stage = hand->fruitless_passes / STAGE_PASSES;
         victim = step_hand(&search, top, hand, &at, steps);
+
+        /* A probe has changed priorities, so the passes so far do not show that this stage has no victim. */
         if (owner->has_deferred && !is_last_resort(&search))
             hand->fruitless_passes = 0;
         owner->has_deferred = false;
     }
+
     save_position(&hand->position, at);
     if (victim)
         hand->fruitless_steps = 0;
+
+    /* A search that has only run out of steps continues in the next call, at the same stage. */
     if (victim || *steps > 0)
         hand->fruitless_passes = 0;
     return victim;
@@ -310,11 +333,18 @@ void evict_probe_below(struct evict *evict, const struct tree *tree, struct evic
     struct evict_search search = {.evict = evict, .tree = tree, .owner = owner};
     const struct dentry *at = resume_at(tree, top, &prober->position);
     struct lrulfu *lrulfu = &evict->lrulfu;
+
+    /* A hand passes EVICT_HAND_SHARE bytes for each byte that it evicts, and the prober keeps that pace. It is never
+     * more than one pass behind or ahead. */
     int64_t pass_bytes = (int64_t)file_counts_bytes(tree, top);
     prober->due_bytes = MIN(MAX(prober->due_bytes, -pass_bytes) + (int64_t)grown_bytes * EVICT_HAND_SHARE, pass_bytes);
+
     for (; at && steps > 0 && prober->due_bytes > 0; steps--) {
         struct inode *inode = dentry_inode(at);
         enum inode_class kind = classify_name(&search, at);
+
+        /* A probe is due by idleness. The store's ticks may be too slow for a small directory, so the prober ages the
+         * inode too. */
         if (kind == CLASS_UNIT_MEMBER || (kind == CLASS_CANDIDATE && allows(&search, owner->priority(owner, inode)))) {
             unsigned idleness = lrulfu_idleness(lrulfu, inode);
             if (lrulfu->kind == LRULFU_LRU && idleness < PROBER_IDLENESS_MAX)
@@ -324,10 +354,12 @@ void evict_probe_below(struct evict *evict, const struct tree *tree, struct evic
         }
         if (kind == CLASS_CANDIDATE)
             evict_probe_if_entry(&search, inode);
+
         prober->due_bytes -= (int64_t)file_counts_charge(inode);
         at = next_name(top, at, true);
         at = at ? at : dir_next(inode_dir(top), NULL);
     }
+
     if (at)
         save_position(&prober->position, at);
 }

@@ -28,7 +28,8 @@ static inline uint64_t file_counts_value_bytes(const struct inode *inode)
     if (!(inode->flags & INODE_ROPE))
         return inode_inline_len(inode);
     const struct rope *rope = &inode_ext(inode)->rope;
-    return rope->size < rope_stored_bytes(rope) ? rope->size : rope_stored_bytes(rope);
+    uint64_t stored = rope_stored_bytes(rope) + inode_cold_bytes(inode);
+    return rope->size < stored ? rope->size : stored;
 }
 
 /* Returns the charge for the inode's xattrs. A directory's flags are free, so that eviction can always set them. */

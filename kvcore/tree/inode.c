@@ -2,6 +2,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/containers/xattr.h"
+#include "kvcore/tree/cold.h"
 
 #include <assert.h>
 
@@ -92,7 +93,9 @@ uint64_t inode_size(const struct inode *inode)
 
 uint64_t inode_stored_bytes(const struct inode *inode)
 {
-    return inode->flags & INODE_ROPE ? rope_stored_bytes(&inode_ext(inode)->rope) : inode_size(inode);
+    if (!(inode->flags & INODE_ROPE))
+        return inode_size(inode);
+    return rope_stored_bytes(&inode_ext(inode)->rope) + inode_cold_bytes(inode);
 }
 
 bool inode_get_xattr(const struct inode *inode, struct bytes name, struct bytes *ret_value)

@@ -112,10 +112,13 @@ struct dir_part {
     unsigned layout : 3;   /* enum dir_layout, as last determined */
 };
 
+enum { INODE_HOLDS_MAX = (1 << 30) - 1 };
+
 struct inode_ext {
     struct inode_attrs attrs;
     uint32_t nlink;           /* number of names; see inode_nlink */
-    uint32_t holds : 31;      /* references that keep the inode allocated while it is unlinked (EFFECT_HOLD) */
+    uint32_t has_cold : 1;    /* struct cold follows this struct (cold.h) */
+    uint32_t holds : 30;      /* references that keep the inode allocated while it is unlinked (EFFECT_HOLD) */
     uint32_t is_tmpfile : 1;  /* created unlinked (O_TMPFILE) and never linked, so link(2) is still allowed */
     struct inode_link *links; /* the names, unless the embedded dentry is used */
     struct xattrs *xattrs;
@@ -260,6 +263,7 @@ static inline uint64_t inode_data_version(const struct inode *inode)
 }
 
 uint64_t inode_size(const struct inode *inode);
+/* Returns the size without the holes, for st_blocks. It includes the bytes in a bucket (cold.h). */
 uint64_t inode_stored_bytes(const struct inode *inode);
 
 /* Like xattrs_get and xattrs_next (xattr.h), for any inode. */

@@ -1,9 +1,11 @@
 #include "kvcore/tree/inode_alloc.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/containers/size_class.h"
 #include "kvcore/containers/xattr.h"
+#include "kvcore/tree/cold.h"
 
 #include <malloc.h>
 #include <sys/param.h>
@@ -141,6 +143,7 @@ void inode_free(struct inode *inode, struct mem *mem)
         CHECK(!ext->links);
         if (inode->flags & INODE_ROPE)
             rope_close(&ext->rope, mem);
+        cold_release(inode);
         xattrs_free(ext->xattrs, mem);
         mem_free(mem, ext);
     }
@@ -322,6 +325,16 @@ void inode_link_free(struct inode_link *link, struct mem *mem)
     mem_free(mem, link);
 }
 
+int inode_resize_ext(struct inode *inode, struct mem *mem, size_t bytes)
+{
+    struct inode_ext *ext = mem_realloc(mem, inode_ext(inode), bytes);
+    if (!ext)
+        return -ENOMEM;
+    memcpy(inode_fields(inode), &ext, sizeof ext);
+    set_back_pointer(ext->links, &ext->links);
+    return 0;
+}
+
 void inode_move_parts(struct inode *inode, struct mem *mem, struct mem_mover *mover)
 {
     char *block = mover->move(mover, inode_value_block(inode));
@@ -368,6 +381,8 @@ uint64_t inode_memory_bytes(const struct inode *inode)
            outside_cost(inode->flags) +
            (inode->flags & INODE_ROPE ? rope_memory_bytes(&inode_ext(inode)->rope, true) : 0);
 }
+
+uint64_t inode_total_bytes(const struct inode *inode) { return inode_memory_bytes(inode) + inode_cold_bytes(inode); }
 
 uint64_t inode_cost(uint32_t mode, size_t name_len, uint64_t value_len, bool expires)
 {

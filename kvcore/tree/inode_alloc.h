@@ -33,6 +33,9 @@ struct inode *inode_new(struct mem *mem, const struct inode_spec *spec);
 /* Frees the inode with its extension, value and xattrs. The inode must have no links. */
 void inode_free(struct inode *inode, struct mem *mem);
 
+/* Reallocates the inode's extension, so that extents can follow it (cold.h). Returns -ENOMEM on failure. */
+int inode_resize_ext(struct inode *inode, struct mem *mem, size_t bytes);
+
 /* Changes the length of the inline value. Preserves the leading bytes; added bytes are undefined. Returns the inode's
  * address, which may have changed, or NULL if out of memory, in which case nothing has changed. A length of 0 never
  * fails. */
@@ -69,6 +72,8 @@ void inode_move_parts(struct inode *inode, struct mem *mem, struct mem_mover *mo
 
 /* Estimates the memory of the inode, its value and one name, excluding xattrs and a directory's entries. */
 uint64_t inode_memory_bytes(const struct inode *inode);
+/* Likewise, plus its bytes in a bucket. */
+uint64_t inode_total_bytes(const struct inode *inode);
 /* Estimates the same for an inode that has yet to be created. */
 uint64_t inode_cost(uint32_t mode, size_t name_len, uint64_t value_len, bool expires);
 /* Returns the memory that an inline value adds if it gets this length. */

@@ -19,6 +19,7 @@ struct tree *tree_new(uint64_t hash_seed, uint32_t root_uid, uint32_t root_gid, 
     if (!tree->path)
         goto err_tree;
     tree->hash_seed = hash_seed;
+    tree->cold.mem = &tree->mem;
     for (unsigned slot = 0; slot < SLOTS; slot++)
         tree->slots[slot].next_sequence = 1;
     tree->root = inode_new(&tree->mem, &(struct inode_spec){.id = ROOT_ID,
@@ -67,6 +68,8 @@ void tree_free(struct tree *tree)
     radix_close(&tree->deferred_bytes, &tree->mem);
     radix_close(&tree->emptied, &tree->mem);
     radix_close(&tree->empty_transient, &tree->mem);
+    radix_close(&tree->cold.objects, &tree->mem);
+    buf_close(&tree->cold.released);
     expiry_index_close(&tree->expiry.files, &tree->mem);
     expiry_index_close(&tree->expiry.dirs, &tree->mem);
     CHECK(tree->mem.used == 0 && tree->order_mem.used == 0);
@@ -221,7 +224,8 @@ int tree_walk_within(const struct tree *tree, const struct slot_set *slots, stru
     return tree_walk_hooked(tree, slots, NULL, key, follow, now_ns, ret_result);
 }
 
-/* A hook must be called for every step, so it cannot be combined with a cache. */
+/* Implements tree_walk and its variants; `slots`, `hook` and `cache` may be NULL. A hook must be called for every step,
+ * so it cannot be combined with a cache. */
 static int walk(const struct tree *tree, const struct slot_set *slots, struct tree_walk_hook *hook,
                 struct walk_cache *cache, struct bytes key, bool follow, int64_t now_ns,
                 struct lookup_result *ret_result)
@@ -231,15 +235,19 @@ static int walk(const struct tree *tree, const struct slot_set *slots, struct tr
     unsigned followed = 0;
     size_t key_left = key.len; /* trailing bytes of `rest` that come from the key, as of the last symlink */
     int rc;
+
     if (cache)
         walk_cache_skip_key(cache, tree, key, &dir, &rest);
+
     while ((rc = next_name(tree, hook, &dir, &rest, &name)) > 0) {
         if (name.len > NAME_BYTES_MAX) /* possible in a symlink's target */
             return -ENAMETOOLONG;
         if ((rc = call_hook(hook, TREE_STEP_DOWN, name)) < 0)
             return rc;
         struct inode *inode = tree_lookup(dir, name), *expired = NULL;
-        /* The slot of a spread directory's name does not matter for the keys below it. */
+
+        /* The key was routed to this shard, but a symlink may lead to a name that another shard owns. The slot of a
+         * spread directory's name does not matter for the keys below it. */
         if (followed && slots && tree_is_outside(tree, slots, dir, name) &&
             !(inode && rest.len && tree_spread_of(tree, inode))) {
             ret_result->dir = dir;
@@ -247,10 +255,14 @@ static int walk(const struct tree *tree, const struct slot_set *slots, struct tr
             ret_result->rest = rest;
             return KV_DETOUR;
         }
+
+        /* An expired inode counts as missing. It is reported, because the caller must remove it to reuse the name. */
         if (inode && inode_has_expired(inode, now_ns)) {
             expired = inode;
             inode = NULL;
         }
+
+        /* The target is put in front of the remaining path, and the walk continues with it. */
         if (inode && S_ISLNK(inode->mode) && (rest.len || follow)) {
             if (++followed > SYMLINK_DEPTH_MAX)
                 return -ELOOP;
@@ -262,6 +274,8 @@ static int walk(const struct tree *tree, const struct slot_set *slots, struct tr
                 return rc;
             continue;
         }
+
+        /* A missing directory is no error, because a write by key creates it. */
         if (!inode || rest.len == 0) {
             rc = inode ? 0 : check_missing(rest);
             if (rc < 0)
@@ -273,18 +287,23 @@ static int walk(const struct tree *tree, const struct slot_set *slots, struct tr
             ret_result->rest = rest;
             return 0;
         }
+
         if (!inode_is_dir(inode))
             return -ENOTDIR;
         dir = inode;
+
+        /* The cache stores chunks of the key, so it applies again once the symlinks' targets are consumed. */
         if (cache && followed && rest.len == key_left)
             walk_cache_skip_key(cache, tree, key, &dir, &rest);
     }
     if (rc < 0)
         return rc;
+
+    /* The path has ended without a name: the key is empty, or a target ends in "." or "..". */
     set_dir_result(tree, dir, ret_result);
-    return followed && slots && ret_result->dir && tree_is_outside(tree, slots, ret_result->dir, ret_result->name)
-               ? KV_DETOUR
-               : 0;
+    if (followed && slots && ret_result->dir && tree_is_outside(tree, slots, ret_result->dir, ret_result->name))
+        return KV_DETOUR;
+    return 0;
 }
 
 int tree_walk_hooked(const struct tree *tree, const struct slot_set *slots, struct tree_walk_hook *hook,
@@ -374,6 +393,8 @@ int tree_key_of(const struct inode *inode, char *out)
 size_t tree_value(const struct inode *inode, uint64_t offset, uint64_t length, struct bytes *pieces, size_t max,
                   uint64_t *ret_bytes)
 {
+    if (inode_cold(inode))
+        return cold_pieces(inode, offset, length, pieces, max, ret_bytes);
     if (inode->flags & INODE_ROPE)
         return rope_pieces(&inode_ext(inode)->rope, offset, length, pieces, max, ret_bytes);
     *ret_bytes = 0;
@@ -388,12 +409,20 @@ size_t tree_value(const struct inode *inode, uint64_t offset, uint64_t length, s
 
 int tree_seek(const struct inode *inode, uint64_t offset, bool hole, uint64_t *ret_offset)
 {
+    if (inode_cold(inode))
+        return cold_seek(inode, offset, hole, ret_offset);
     if (inode->flags & INODE_ROPE)
         return rope_seek(&inode_ext(inode)->rope, offset, hole, ret_offset);
     if (offset >= inode_inline_len(inode))
         return -ENXIO;
     *ret_offset = hole ? inode_inline_len(inode) : offset;
     return 0;
+}
+
+size_t tree_value_pieces_max(const struct inode *inode, uint64_t offset, uint64_t length)
+{
+    /* A chunk has data and zero padding. An extent has its own piece, and may split both of those. */
+    return 2 * ((size_t)(length / CHUNK_BYTES) + 2) + 3 * cold_count(inode_cold(inode), offset, length);
 }
 
 uint64_t tree_set_cost(const struct inode *inode, uint64_t length)

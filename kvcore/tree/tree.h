@@ -18,6 +18,7 @@
  * - tree->limits contains exactly the directories with a valid user.kv.limit (dir_limit.h).
  * - An unlinked inode has a hold and no expiry time.
  * - The expiry index contains exactly the inodes with INODE_EXPIRES.
+ * - tree->cold contains exactly the objects that extents refer to, with the number of those extents.
  */
 #ifndef KV_TREE_TREE_H
 #define KV_TREE_TREE_H
@@ -26,6 +27,7 @@
 #include "kvcore/base/limits.h"
 #include "kvcore/base/spread.h"
 #include "kvcore/containers/radix.h"
+#include "kvcore/tree/cold.h"
 #include "kvcore/tree/dir_path.h"
 #include "kvcore/tree/effect.h"
 #include "kvcore/tree/expiry.h"
@@ -65,6 +67,7 @@ struct tree {
     struct dir_path *path;              /* a cache, which read-only functions also update */
     struct walk_batch batch;            /* the resolved keys of pipelined requests */
     const struct spread_table *spreads; /* borrowed from the slot map; NULL unless it has spread directories */
+    struct cold_table cold;
     struct tree_slot slots[SLOTS];
 };
 
@@ -190,9 +193,12 @@ int tree_inode_slot(const struct tree *tree, const struct inode *inode);
  * the inode or an ancestor is unlinked, and -ENAMETOOLONG if renames have made the key too long. */
 int tree_key_of(const struct inode *inode, char *out);
 
-/* Reads the value of a file or symlink as up to `max` borrowed slices. See rope_pieces. */
+/* Reads the value of a file or symlink as up to `max` borrowed slices. See rope_pieces. Outside a request,
+ * the range must have no cold extent (cold.h). */
 size_t tree_value(const struct inode *inode, uint64_t offset, uint64_t length, struct bytes *pieces, size_t max,
                   uint64_t *ret_bytes);
+/* Returns a `max` with which tree_value returns the whole range. */
+size_t tree_value_pieces_max(const struct inode *inode, uint64_t offset, uint64_t length);
 
 /* Finds the next data or hole in a file. See rope_seek. */
 int tree_seek(const struct inode *inode, uint64_t offset, bool hole, uint64_t *ret_offset);

@@ -39,10 +39,14 @@ static struct inode *step(const struct walk_cache *cache, const struct tree *tre
 {
     if (name.len == 0 || bytes_equal(name, bytes_of(".")))
         return dir;
+
     if (bytes_equal(name, bytes_of("..")))
         return dir == tree->root ? NULL : inode_dir_dentry(dir)->dir;
+
+    /* The cache stores no errors or redirects, so the full walk must reach the component that causes one. */
     if (name.len > NAME_BYTES_MAX || (cache->slots && tree_is_outside(tree, cache->slots, dir, name)))
         return NULL;
+
     struct inode *inode = tree_lookup(dir, name);
     return inode && inode_is_dir(inode) && !inode_has_expired(inode, cache->now_ns) ? inode : NULL;
 }
@@ -51,13 +55,19 @@ static struct inode *step(const struct walk_cache *cache, const struct tree *tre
 static size_t skip(struct walk_cache *cache, const struct tree *tree, uint64_t link, struct bytes text,
                    struct inode **dir)
 {
-    if (text.len < TEXT_BYTES_MIN ||
-        (!cache->entries && !(cache->entries = calloc(1u << INDEX_BITS, sizeof *cache->entries))))
+    if (text.len < TEXT_BYTES_MIN)
         return 0;
+    if (!cache->entries)
+        cache->entries = calloc(1u << INDEX_BITS, sizeof *cache->entries);
+    if (!cache->entries)
+        return 0; /* the full walk gives the same result */
+
+    /* A symlink's target never changes, so its id stands for the text, which need not be hashed or compared. */
     const uint64_t golden_ratio = 0x9e3779b97f4a7c15, from = (*dir)->id;
     uint64_t hash = (from * golden_ratio + (link ? link : crc32c(0, text.data, text.len))) * golden_ratio;
     struct walk_cache_entry *entry = &cache->entries[hash >> (64 - INDEX_BITS)];
     liveness_report(text.len);
+
     bool matches = entry->generation == cache->generation && entry->from == from && entry->link == link &&
                    (link || bytes_equal(entry->chunk, text));
     struct inode *to = matches ? tree_find(tree, entry->to) : NULL;
@@ -65,6 +75,8 @@ static size_t skip(struct walk_cache *cache, const struct tree *tree, uint64_t l
         *dir = to;
         return entry->skipped_bytes;
     }
+
+    /* The last component is left to the full walk, which produces the result from it. */
     cache->misses++;
     *entry = (struct walk_cache_entry){.generation = cache->generation, .from = from, .link = link, .chunk = text};
     struct bytes rest = text, name;

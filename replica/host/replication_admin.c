@@ -74,6 +74,8 @@ static void add_progress(struct replication *replication, struct kv_fields *fiel
                         replication->primary.last_recv_ms;
     uint64_t end = member_is_primary(&replication->member) ? shard->tail.index : replication->primary.end, index = end;
     int64_t caught_up_ms = clock_now_ms();
+
+    /* This node knows its own position, those of the replicas that it feeds, and that of the primary that feeds it. */
     if (node == replication->member.file.node) {
         index = shard->tail.index;
         caught_up_ms = replication->primary.caught_up_ms;
@@ -84,6 +86,8 @@ static void add_progress(struct replication *replication, struct kv_fields *fiel
         return;
     }
     fields_number(fields, "index", index);
+
+    /* Without a stream from the primary, a replica does not know the end of the log, and so not the lag. */
     if (!member_is_primary(&replication->member) && !is_streaming)
         return;
     fields_number(fields, "behind_records", end > index ? end - index : 0);
@@ -100,39 +104,54 @@ static void add_stalls(const struct shard *shard, struct kv_fields *fields, uint
     }
 }
 
+static const char *own_state(const struct replication *replication)
+{
+    const struct primary_link *link = replication->primary_link;
+    if (member_is_serving(&replication->member, clock_now_ms()))
+        return "serving";
+    if (replication->member.shard.role == ROLE_PRIMARY || !link)
+        return "waiting";
+    if (link->state == PRIMARY_LINK_STREAMING)
+        return "following";
+    return link->state == PRIMARY_LINK_CONNECTING ? "seeking" : "copying";
+}
+
+/* Returns the state of another member. `link` is its connection to this node, or NULL. */
+static const char *peer_state(const struct replication *replication, const struct replica_link *link, bool is_primary)
+{
+    if (member_is_primary(&replication->member) || link)
+        return state_of(link);
+
+    /* The other replicas do not connect to a replica, so it cannot tell whether they are running. */
+    bool is_streaming = replication->primary_link && replication->primary_link->state == PRIMARY_LINK_STREAMING;
+    return is_primary && is_streaming ? "serving" : "unknown";
+}
+
+/* Adds one row of `kv replicas`, as this node sees the member. */
 static void add_member(struct replication *replication, struct kv_fields *fields, uint64_t node, const char *address,
                        bool in_sync)
 {
     const struct shard *shard = &replication->member.shard;
     const struct replica_link *link = senders_find_node(&replication->senders, node);
     bool is_self = node == replication->member.file.node, is_primary = node == shard->config.primary;
-    bool is_streaming = replication->primary_link && replication->primary_link->state == PRIMARY_LINK_STREAMING;
     bool is_sub = is_self ? replication->member.file.is_sub : link && link->replica.is_sub;
     int64_t now_ms = clock_now_ms();
     char slow[ERROR_TEXT_BYTES];
+
     fields_row(fields);
     fields_text(fields, "node", "%016llx", (unsigned long long)node);
     fields_text(fields, "address", "%s", address);
     fields_text(fields, "role", "%s", is_primary ? "primary" : is_sub ? "sub-replica" : "replica");
-    if (is_self)
-        fields_text(fields, "state", "%s",
-                    member_is_serving(&replication->member, clock_now_ms())       ? "serving"
-                    : shard->role == ROLE_PRIMARY                                 ? "waiting"
-                    : !replication->primary_link                                  ? "waiting"
-                    : replication->primary_link->state == PRIMARY_LINK_STREAMING  ? "following"
-                    : replication->primary_link->state == PRIMARY_LINK_CONNECTING ? "seeking"
-                                                                                  : "copying");
-    else
-        fields_text(fields, "state", "%s",
-                    member_is_primary(&replication->member) || link ? state_of(link)
-                    : is_primary && is_streaming                    ? "serving"
-                                                                    : "unknown");
+    fields_text(fields, "state", "%s", is_self ? own_state(replication) : peer_state(replication, link, is_primary));
     fields_number(fields, "in_sync", in_sync);
+
     add_progress(replication, fields, node);
     add_stalls(shard, fields, node);
     if (link && link->state == REPLICA_LINK_FULL_SYNC && link->snapshot_bytes)
         fields_number(fields, "copied_percent", link->ack.received * 100 / link->snapshot_bytes);
     fields_number(fields, "connected_s", link ? (uint64_t)(now_ms - link->connected_ms) / 1000 : 0);
+
+    /* A row has one note, so only the first problem is shown. */
     enum disk_health health = is_self ? member_disk_health(&replication->member)
                               : link  ? link->ack.disk_health
                                       : DISK_HEALTHY;
@@ -158,19 +177,24 @@ static void list_members(struct replication *replication, struct conn *conn, uin
     struct kv_fields fields = {.rows = &replication->rows, .text = &replication->text};
     struct kv_reply reply = {0};
     replication->rows.len = replication->text.len = 0;
+
     if (replication->is_joining && replication->primary_link) {
         replication_reject(conn, id, -EBUSY, "replicas: this node has not been accepted yet: %s",
                            replication->primary_link->last_error);
         return;
     }
+
     for (uint32_t i = 0; replication->member.in_shard && i < membership->config.count; i++)
         add_member(replication, &fields, membership->config.members[i].node, membership->addresses[i],
                    is_in_sync(replication, &membership->config.members[i]));
+
+    /* The membership lists neither sub-replicas nor replicas that have never been in sync. */
     if (replication->member.in_shard && !shard_config_find(&membership->config, replication->member.file.node))
         add_member(replication, &fields, replication->member.file.node, "-", false);
     for (const struct replica_link *link = replication->senders.first; link; link = link->next)
         if (link->conn && !shard_config_find(&membership->config, link->replica.node))
             add_member(replication, &fields, link->replica.node, link->replica.address, false);
+
     int rc = fields_finish_rows(&fields, &reply);
     if (rc < 0)
         replication_reject(conn, id, rc, "replicas: %s", error_text(rc));
@@ -199,6 +223,7 @@ static void on_left(struct replication *replication, int rc, const struct status
     replication_admin_done(&replication->host, rc, text);
 }
 
+/* Runs `replicaof none`: ends a suspension, or takes the node out of its shard. The node keeps its data. */
 static void leave(struct replication *replication, struct conn *conn, uint32_t id)
 {
     const struct shard_config *config = &replication->member.file.membership.config;
@@ -206,6 +231,8 @@ static void leave(struct replication *replication, struct conn *conn, uint32_t i
         replication_reject(conn, id, -EBUSY, "replicaof: a node with the setting `members` cannot be standalone");
         return;
     }
+
+    /* For a suspended node, the command is the operator's decision that it is a separate store. */
     if (replication->engine->store.role.suspended_reason && !replication->is_joining) {
         suspension_end(&replication->suspension);
         reply_text(conn, id, "this node serves as a separate store now");
@@ -216,12 +243,16 @@ static void leave(struct replication *replication, struct conn *conn, uint32_t i
         reply_text(conn, id, "this node is not a replica");
         return;
     }
-    if (replication->member.identity.is_unverified) { /* a possible clone must not report that the original has left */
+
+    /* A possible clone must not report that the original has left. */
+    if (replication->member.identity.is_unverified) {
         replication_reject(conn, id, -EBUSY, "replicaof: %s",
                            replication->member.blocked_reason[0] ? replication->member.blocked_reason
                                                                  : "this node is still starting");
         return;
     }
+
+    /* The other members would be left without a primary. */
     if (config->primary == replication->member.file.node && config->count > 1) {
         replication_reject(
             conn, id, -EBUSY, "replicaof: this node is the primary%s",
@@ -236,6 +267,7 @@ static void leave(struct replication *replication, struct conn *conn, uint32_t i
                            "`kv forget` at the primary");
         return;
     }
+
     if (replication->pending.conn || replication->member.switchover.target ||
         member_is_promoting(&replication->member)) {
         replication_reject(conn, id, KV_BUSY, "replicaof: another admin command is in progress; try again");
@@ -252,12 +284,15 @@ static void allow_truncation(struct replication *replication, struct conn *conn,
     reply_text(conn, id, "this node belongs to that shard already; it will discard any records that the primary lacks");
 }
 
+/* Starts to join the shard at the given address. The node's own data is discarded only with --force, and never while it
+ * holds a cluster's slots. */
 static void replicaof(struct replication *replication, struct conn *conn, const struct message *message)
 {
     const struct kv_request *request = &message->request;
     char address[MEMBER_ADDRESS_BYTES + 8], own[MEMBER_ADDRESS_BYTES];
     struct errmsg errmsg = {0};
     bool force = request->options & KV_OPT_FORCE;
+
     if (request->name.len >= MEMBER_ADDRESS_BYTES) {
         replication_reject(conn, message->id, -EINVAL, "replicaof: the address is too long");
         return;
@@ -267,6 +302,7 @@ static void replicaof(struct replication *replication, struct conn *conn, const 
         leave(replication, conn, message->id);
         return;
     }
+
     const char *host_port = strncmp(address, "kv://", 5) == 0 ? address + 5 : address;
     if (!engine_aof_writer(replication->engine)) {
         replication_reject(
@@ -274,6 +310,9 @@ static void replicaof(struct replication *replication, struct conn *conn, const 
             "replicaof: a replica needs a log: start the node with `dir` and the persistence `log` or `log+snapshots`");
         return;
     }
+
+    /* A member does not join again. For a replica, --force then allows it to discard committed records that its primary
+     * lacks. */
     if (replication->member.in_shard) {
         if (replication_has_member_at(replication, host_port) && force && !member_is_primary(&replication->member))
             allow_truncation(replication, conn, message->id);
@@ -284,6 +323,7 @@ static void replicaof(struct replication *replication, struct conn *conn, const 
                                "replicaof: this node belongs to another shard; `kv replicaof none` leaves it");
         return;
     }
+
     if (!replication->is_joining && is_in_slot_map(replication)) {
         replication_reject(
             conn, message->id, -EBUSY,
@@ -298,6 +338,7 @@ static void replicaof(struct replication *replication, struct conn *conn, const 
             "replicaof: this node has data of its own; `kv replicaof --force` discards the data and joins");
         return;
     }
+
     replication_local_address(replication, conn, own);
     if (member_address_equal(host_port, own)) {
         replication_reject(conn, message->id, -EINVAL, "replicaof: %s is this node itself", own);
@@ -305,6 +346,7 @@ static void replicaof(struct replication *replication, struct conn *conn, const 
     }
     if (member_address_may_replace(own, host_port)) /* a remote primary cannot use the name localhost */
         replication_keep_name(replication, own);
+
     int rc = replication_join(replication, host_port, force, request->options & KV_OPT_SUB, &errmsg);
     if (rc < 0)
         replication_reject(conn, message->id, rc, "replicaof: %s", errmsg.text);
@@ -365,6 +407,8 @@ static void reject_target(const struct replication *replication, struct conn *co
 {
     const struct membership *membership = &replication->member.file.membership;
     char members[ERROR_TEXT_BYTES] = "";
+
+    /* A replica that is unreachable or has a bad disk may well be in sync, so that reason comes first. */
     for (const struct replica_link *link = replication->senders.first; link; link = link->next)
         if (link->conn && (link->blocked_reason[0] || link->ack.disk_health != DISK_HEALTHY) &&
             (!name.len || is_named(name, link->replica.node, link->replica.address))) {
@@ -374,11 +418,13 @@ static void reject_target(const struct replication *replication, struct conn *co
                                                        : disk_health_name(link->ack.disk_health));
             return;
         }
+
     if (!name.len) {
         replication_reject(conn, id, -ENOENT,
                            "failover: no replica with a priority above 0 is in sync; `kv replicas` lists the replicas");
         return;
     }
+
     for (uint32_t i = 0; i < membership->config.count; i++) {
         const struct shard_member *member = &membership->config.members[i];
         size_t len = strlen(members);
@@ -444,9 +490,13 @@ static void forget(struct replication *replication, struct conn *conn, const str
                            "forget: this node is not a primary");
         return;
     }
+
     while (i < membership->config.count &&
            !is_named(message->request.name, membership->config.members[i].node, membership->addresses[i]))
         i++;
+
+    /* A member that is in sync may still be elected, and one that is connected would join again. Without a quorum, this
+     * primary may have been replaced. */
     if (i == membership->config.count)
         replication_reject(conn, message->id, -ENOENT, "forget: there is no such member; `kv replicas` lists them");
     else if (membership->config.members[i].in_sync ||

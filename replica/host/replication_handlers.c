@@ -20,10 +20,59 @@ static const char *old_replica_blocker(const struct store *store)
     return NULL;
 }
 
+/* Rejects the sync request if that node cannot become a replica of this one, in any role. Returns true if it did. */
+static bool reject_replica(struct replication *replication, struct conn *conn, uint32_t id,
+                           const struct sync_request *replica)
+{
+    if (!replication_aof_writer(replication)) {
+        replication_reject(conn, id, -ENOTSUP, "this node keeps no log (dir, persistence), so it cannot have replicas");
+        return true;
+    }
+    if (!replica->reads_extents && replication->engine->reservations.conf.may_have_extents) {
+        replication_reject(
+            conn, id, -ENOTSUP,
+            "the store keeps files in a bucket, which the replica's release cannot load; upgrade the replica");
+        return true;
+    }
+    if (replica->node == replication_id(replication)) {
+        replication_reject(
+            conn, id, -EINVAL,
+            "a node cannot replicate from itself: the address is its own, or that of a copy of its data directory");
+        return true;
+    }
+
+    /* Logs are compared only by position, so the log of another store could pass for a part of this one. */
+    if (replica->shard &&
+        (!replication->member.in_shard || replica->shard != replication->member.file.membership.shard)) {
+        replication_reject(conn, id, -EEXIST,
+                           "the replica belongs to another shard; run `kv replicaof none` there to leave that shard");
+        return true;
+    }
+    if (!replica->shard && replica->tail.index) {
+        replication_reject(
+            conn, id, -EEXIST,
+            "the replica has data of its own; `kv replicaof --force ADDRESS` discards the data and joins");
+        return true;
+    }
+
+    /* A node that may have lost its disk must not start a second store. */
+    if (suspension_rejects_replicas(&replication->suspension)) {
+        replication_reject(conn, id, -EBUSY, "its primary reports: %s", replication->suspension.reason);
+        return true;
+    }
+
+    const char *blocker = replica->renames_trees ? NULL : old_replica_blocker(&replication->engine->store);
+    if (blocker)
+        replication_reject(conn, id, -EBUSY, "%s", blocker);
+    return blocker != NULL;
+}
+
+/* Handles a replica's sync request: rejects it, defers it, or starts to send the log. */
 static void on_follow(struct replication *replication, struct conn *conn, const struct message *message)
 {
     struct sync_request replica;
     char own[MEMBER_ADDRESS_BYTES];
+
     if (message->type != MESSAGE_REQUEST || sync_request_decode(message->request.value, &replica) < 0) {
         replication_reject(
             conn, message->id, -EPROTO,
@@ -34,41 +83,15 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
         conn_close(conn, -EPROTO);
         return;
     }
-    if (!replication_aof_writer(replication)) {
-        replication_reject(conn, message->id, -ENOTSUP,
-                           "this node keeps no log (dir, persistence), so it cannot have replicas");
+    if (reject_replica(replication, conn, message->id, &replica))
         return;
-    }
-    if (replica.node == replication_id(replication)) {
-        replication_reject(
-            conn, message->id, -EINVAL,
-            "a node cannot replicate from itself: the address is its own, or that of a copy of its data directory");
-        return;
-    }
-    if (replica.shard &&
-        (!replication->member.in_shard || replica.shard != replication->member.file.membership.shard)) {
-        replication_reject(conn, message->id, -EEXIST,
-                           "the replica belongs to another shard; run `kv replicaof none` there to leave that shard");
-        return;
-    }
-    if (!replica.shard && replica.tail.index) {
-        replication_reject(
-            conn, message->id, -EEXIST,
-            "the replica has data of its own; `kv replicaof --force ADDRESS` discards the data and joins");
-        return;
-    }
-    if (suspension_rejects_replicas(&replication->suspension)) {
-        replication_reject(conn, message->id, -EBUSY, "its primary reports: %s", replication->suspension.reason);
-        return;
-    }
-    const char *blocker = replica.renames_trees ? NULL : old_replica_blocker(&replication->engine->store);
-    if (blocker) {
-        replication_reject(conn, message->id, -EBUSY, "%s", blocker);
-        return;
-    }
+
     replication_local_address(replication, conn, own);
     const struct member_log log = replication_log(replication);
     replication_complete_address(conn, replica.address);
+
+    /* The first replica turns a standalone node into the primary of a new shard. An empty node first waits for a poll,
+     * which would show that it is a member that has lost its disk. */
     bool must_wait = replication->leave || replication->suspension.hold_ticks;
     if (!replication->member.in_shard && !replication->is_bootstrapping && !must_wait) {
         replication_close_link(replication);
@@ -78,19 +101,27 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
         member_bootstrap(&replication->member, replication_id(replication), own, &log, clock_now_ms());
         replication_finish_step(replication);
     }
+
+    /* The request is handled again later, because no log is sent before the epoch has its first record. */
     if (replication->is_bootstrapping || must_wait ||
         (member_is_primary(&replication->member) && !replication->member.shard.first_index)) {
         if (!replication_defer(replication, conn, message, clock_now_ms(), dispatch))
             replication_reject(conn, message->id, KV_BUSY, "this node is waiting for its disk; try again");
         return;
     }
+
+    /* A replica feeds only sub-replicas, and only with records that it knows to be committed. */
     bool can_send = member_is_primary(&replication->member) || (replica.is_sub && replication->primary.committed);
     if (!can_send) {
         replication_reject(conn, message->id, KV_MOVED, "this node is a replica, or is waiting for the other members");
         return;
     }
+
+    /* The replica has reached this node at another address than the listed one, so this node may have moved. */
     if (strcmp(own, membership_address(&replication->member.file.membership, replication->member.file.node)) != 0)
         peer_search_hint(&replication->search, own, clock_now_ms());
+
+    /* The check may make this primary step down and close its clients' connections. The reply must still be sent. */
     conn->internal = true;
     const char *reason = member_check_replica(&replication->member, &replica, clock_now_ms());
     if (reason) {
@@ -98,6 +129,7 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
         replication_finish_step(replication);
         return;
     }
+
     replication_push(replication, false);
     const struct aof_writer *writer = replication_aof_writer(replication);
     int rc = senders_add(&replication->senders, conn, message->id, &replica,
@@ -135,6 +167,7 @@ static bool awaits_save(const struct status_request *request, const struct membe
            (request->epoch ? !status->granted && status->promised == request->epoch : !status->tail.index);
 }
 
+/* Lets the member act on a status request, and replies with its resulting status and the state of the store. */
 static void on_status_request(struct replication *replication, struct conn *conn, const struct message *message,
                               int64_t received_ms)
 {
@@ -147,14 +180,18 @@ static void on_status_request(struct replication *replication, struct conn *conn
                            "cannot decode the status request: the sender runs another version of kvfs");
         return;
     }
+
     suspension_handle_poll(&replication->suspension, &status_request, replication->is_joining);
     member_handle_status_request(&replication->member, &status_request, clock_now_ms(), &status);
     replication_finish_step(replication);
     replication_search_request(replication, conn, &status_request);
     replication_find_primary(replication);
+
+    /* A deferred request is handled again from the start, so the reply has the status after the save. */
     if (awaits_save(&status_request, &status) && clock_now_ms() - received_ms < STATUS_DEFER_MS &&
         replication_defer(replication, conn, message, received_ms, dispatch))
         return;
+
     status.host = host_id();
     status.time_ms = clock_real_ns(clock_system()) / 1000000;
     status.is_loading = engine_is_loading(replication->engine);
@@ -170,6 +207,7 @@ static void on_status_request(struct replication *replication, struct conn *conn
     status.is_shard_member = replication->options.shard_member == TRISTATE_YES;
     status.empty_state = suspension_reported_state(&replication->suspension, replication->is_joining);
     replication_local_address(replication, conn, status.address);
+
     int rc = member_status_encode(&bytes, &status);
     struct bytes piece = buf_bytes(&bytes);
     struct kv_reply reply = {.kind = KV_REPLY_BYTES, .pieces = &piece, .count = 1, .bytes = piece.len};

@@ -82,9 +82,10 @@ void replication_add_info(struct store_info_source *source, struct kv_fields *fi
     fields_identity(fields, "replication.shard", id, "The shard's id.");
     fields_text(fields, "replication.primary", "%s", membership_address(membership, membership->config.primary));
     fields_gauge(fields, "replication.epoch", shard->epoch, "The current epoch.");
-    fields_gauge(fields, "replication.members", membership->config.count, "Members of the shard.");
+    fields_gauge(fields, "replication.members", membership->config.count,
+                 "Members of the shard, as far as this node knows.");
     fields_gauge(fields, "replication.in_sync", member_count_in_sync(&replication->member),
-                 "In-sync members of the shard.");
+                 "In-sync members, as far as this node knows.");
     fields_gauge(fields, "replication.min_in_sync", replication->options.min_in_sync, "The setting min-in-sync.");
     fields_gauge(fields, "replication.index", shard->tail.index, "The index of the last record in this node's log.");
     fields_gauge(fields, "replication.committed",
@@ -124,11 +125,13 @@ static bool is_in_sync(const struct member *member)
     return false;
 }
 
+/* Fills in the state of replication, from which the node's readiness is derived. */
 void replication_describe(struct store_info_source *source, struct node_condition *condition)
 {
     const struct replication *replication = container_of(source, struct replication, info);
     const struct member *member = &replication->member;
     const struct primary_link *link = replication->primary_link;
+
     condition->role = member_is_primary(member) ? READINESS_PRIMARY
                       : member->in_shard        ? READINESS_REPLICA
                       : replication->is_joining ? READINESS_JOINING
@@ -136,14 +139,18 @@ void replication_describe(struct store_info_source *source, struct node_conditio
     condition->detail = member->blocked_reason[0] || !link ? member->blocked_reason : link->last_error;
     if (!condition->suspended_reason)
         condition->suspended_reason = replication->unready_reason;
+
     condition->has_lease = member_is_serving(member, clock_now_ms());
     if (member->in_shard) {
         condition->in_sync = member_count_in_sync(member);
         condition->min_in_sync = replication->options.min_in_sync;
     }
+
     condition->link = !link || link->state == PRIMARY_LINK_CONNECTING ? READINESS_LINK_DOWN
                       : link->state == PRIMARY_LINK_STREAMING         ? READINESS_LINK_STREAMING
                                                                       : READINESS_LINK_FULL_SYNC;
+
+    /* A sub-replica is never in the in-sync set, so that is not required of it. */
     condition->is_caught_up =
         !replication->engine->store.role.has_uncommitted && (member->file.is_sub || is_in_sync(member));
 }

@@ -184,29 +184,46 @@ static int connect_to_primary(struct replication *replication, const char *addre
     return 0;
 }
 
+/* Writes the URL at which this node looks for its primary. A replica tries all other members, because its membership
+ * may be outdated. A sub-replica has one source. */
+static void format_primary_url(const struct shard_file *file, char *url, size_t url_bytes)
+{
+    const struct membership *membership = &file->membership;
+    size_t len = (size_t)snprintf(url, url_bytes, "kv://%s", file->is_sub ? file->source : "");
+    if (file->is_sub)
+        return;
+
+    for (uint32_t i = 0; i < membership->config.count; i++)
+        if (membership->config.members[i].node != file->node && membership->addresses[i][0])
+            len += (size_t)snprintf(url + len, url_bytes - len, "%s%s", url[len - 1] == '/' ? "" : ",",
+                                    membership->addresses[i]);
+}
+
 /* Reconnects if the list of addresses has changed. When a new primary is elected, the link to the old primary is closed
  * immediately, even if that node is only unresponsive. */
 void replication_find_primary(struct replication *replication)
 {
     const struct membership *membership = &replication->member.file.membership;
-    char addresses[sizeof "kv://" + sizeof replication->members] = "kv://";
+    char addresses[sizeof "kv://" + sizeof replication->members];
     struct errmsg errmsg = {0};
-    size_t len = strlen(addresses);
+    if (replication->on_closed || replication->leave)
+        return;
+
+    /* A replica that the membership lists as the primary is about to become it. */
+    if (replication->member.shard.role != ROLE_REPLICA || membership->config.primary == replication->member.file.node)
+        return;
+
+    /* A reload is never interrupted, and an established link only for a new primary. */
     bool has_new_primary = !replication->member.file.is_sub && membership->config.primary != replication->link_primary;
     enum primary_link_state state =
         replication->primary_link ? replication->primary_link->state : PRIMARY_LINK_CONNECTING;
-    if (replication->on_closed || replication->leave || replication->member.shard.role != ROLE_REPLICA ||
-        membership->config.primary == replication->member.file.node || state == PRIMARY_LINK_LOADING ||
-        (state != PRIMARY_LINK_CONNECTING && !has_new_primary))
+    if (state == PRIMARY_LINK_LOADING || (state != PRIMARY_LINK_CONNECTING && !has_new_primary))
         return;
-    if (replication->member.file.is_sub)
-        len += (size_t)snprintf(addresses + len, sizeof addresses - len, "%s", replication->member.file.source);
-    for (uint32_t i = 0; !replication->member.file.is_sub && i < membership->config.count; i++)
-        if (membership->config.members[i].node != replication->member.file.node && membership->addresses[i][0])
-            len += (size_t)snprintf(addresses + len, sizeof addresses - len, "%s%s",
-                                    addresses[len - 1] == '/' ? "" : ",", membership->addresses[i]);
+
+    format_primary_url(&replication->member.file, addresses, sizeof addresses);
     if (replication->primary_link && !has_new_primary && strcmp(addresses, replication->link_addresses) == 0)
         return;
+
     replication->link_primary = membership->config.primary;
     if (connect_to_primary(replication, addresses, &errmsg) < 0)
         log_error("cannot look for the primary at %s: %s", addresses, errmsg.text);

@@ -4,6 +4,7 @@
 #include "kvcore/os/clock.h"
 #include "kvcore/topology/register_value.h"
 #include "replica/host/replication_internal.h"
+#include "replica/member/empty_node.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -80,9 +81,9 @@ static void probe_missing_members(struct replication *replication, int64_t now_m
 {
     const struct member *member = &replication->member;
     const struct membership *membership = &member->file.membership;
-    if (!member->in_shard || member->file.is_sub || now_ms < replication->probe_ms ||
-        (!member_is_primary(member) && member_has_primary(member, now_ms)))
+    if (now_ms < replication->probe_ms || !empty_node_should_probe(member, now_ms))
         return;
+
     replication->probe_ms = now_ms + MISSING_MEMBER_PROBE_MS - SHARD_TICK_MS / 2;
     for (uint32_t i = 0; i < membership->config.count; i++) {
         uint64_t node = membership->config.members[i].node;
@@ -193,6 +194,8 @@ static void end_initial_check(struct replication *replication)
     role_hide_map(&replication->engine->store.role, false);
 }
 
+/* Handles the probe of the address that the slot map lists for this node, which has no replicas. Stops the node if
+ * another process serves its shard there. */
 static void on_map_address_reply(void *user, const struct kv_reply *reply)
 {
     struct replication *replication = user;
@@ -201,9 +204,13 @@ static void on_map_address_reply(void *user, const struct kv_reply *reply)
     struct member_status status;
     struct errmsg errmsg;
     check->in_flight = false;
+
+    /* The result is void if the slot map has changed the address meanwhile. */
     if (replication->on_closed || !single_node_address(replication) ||
         strcmp(single_node_address(replication), check->address) != 0)
         return;
+
+    /* A process that is loading does not report its shard yet, and may turn out to be the original. */
     bool has_replied = !reply->error && member_status_decode(kv_reply_bytes(reply), &status) == 0;
     bool is_other = has_replied && status.process != replication->member.process;
     bool is_original =
@@ -213,6 +220,7 @@ static void on_map_address_reply(void *user, const struct kv_reply *reply)
     if (check->has_passed)
         end_initial_check(replication);
     check->is_reused = is_other && !is_original && status.cluster == ownership->map->cluster;
+
     if (is_original && !replication->options.is_restored) {
         errmsg_set(&errmsg, -EEXIST,
                    "this shard is served by the node that is running at %s. One of the two data directories is a copy: "
@@ -220,6 +228,7 @@ static void on_map_address_reply(void *user, const struct kv_reply *reply)
                    check->address);
         replication->server.on_error(replication->server.user, errmsg.text);
     }
+
     /* A host name at which nothing replies is kept, because DNS may merely lag behind. */
     if (check->has_passed && clock_now_ms() >= replication->lost_ms &&
         (has_replied ? is_other : is_ip_address(check->address)))

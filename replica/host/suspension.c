@@ -84,14 +84,21 @@ void suspension_start(struct suspension *suspension, bool has_shard, const struc
         role_set_suspended(&engine->store.role, suspension->reason);
         return;
     }
+
+    /* A suspension lasts across restarts, because the shard that has polled this node may be down by then. A copy of
+     * the directory inherits it. */
     uint64_t node = has_shard ? suspension->member->file.node : engine->loading.saved_node_id;
     bool was_suspended = engine->disk && load_file(engine->disk, node);
     if (was_suspended && !has_shard && node != engine->store.node_id) /* the directory is a copy */
         save_file(engine->disk, engine->store.node_id, true);
+
     if (was_suspended || (!has_shard && !engine->store.state.index))
         suspension->empty_since_ms = clock_now_ms();
+
+    /* A node with a slot map has joined a cluster, which only an operator can have decided. */
     if (!suspension->empty_since_ms || engine->store.state.ownership.map)
         return;
+
     suspension->state = has_shard ? EMPTY_NOT_WAITING : empty_node_initial_state(settings);
     update_reason(suspension, false);
     if (was_suspended || (suspension->state == EMPTY_AWAITS_OPERATOR && !settings->has_seeds))
@@ -154,16 +161,26 @@ void suspension_handle_poll(struct suspension *suspension, const struct status_r
     const struct store *store = &suspension->engine->store;
     const struct membership *membership = &poll->membership;
     bool is_young = clock_now_ms() - suspension->empty_since_ms < FIRST_POLL_MS;
+
+    /* With the setting `members`, formation.h decides, and needs to know only that a shard expects this node. */
     if (suspension->awaits_cluster && empty_node_is_expected(poll, 0)) {
         suspension->expected_ms = clock_now_ms();
         snprintf(suspension->polling_primary, sizeof suspension->polling_primary, "%s",
                  membership_address(membership, membership->config.primary));
     }
-    if (!suspension->empty_since_ms || !empty_node_is_expected(poll, suspension->member->file.membership.shard) ||
-        store->state.ownership.map || (store->last_write && !is_young && !store->role.suspended_reason))
+
+    if (!suspension->empty_since_ms || store->state.ownership.map)
+        return;
+    if (!empty_node_is_expected(poll, suspension->member->file.membership.shard))
+        return;
+
+    /* A node that has served writes for a while may be a new store at a reused address. Writes just after the start
+     * prove nothing, because they may arrive before the first poll. */
+    if (store->last_write && !is_young && !store->role.suspended_reason)
         return;
     if (suspension->member->in_shard && !lists_a_replica(suspension->senders, membership))
         return;
+
     if (poll->sender_is_serving)
         suspension->polled_ms = clock_now_ms();
     snprintf(suspension->polling_primary, sizeof suspension->polling_primary, "%s",

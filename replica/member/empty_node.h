@@ -7,6 +7,8 @@
 #include "kvcore/config/setting.h"
 #include "kvcore/topology/member_status.h"
 
+struct member;
+
 enum { EMPTY_NODE_HOLD_MS = 3 * MISSING_MEMBER_PROBE_MS };
 
 struct empty_node_settings {
@@ -21,5 +23,8 @@ enum empty_node_state empty_node_initial_state(const struct empty_node_settings 
 /* Returns whether the sender of `poll` expects a member of its shard or cluster at this node's address. `shard` is the
  * shard that this node has formed since its start, or 0. */
 bool empty_node_is_expected(const struct status_request *poll, uint64_t shard);
+
+/* Returns whether this node should probe the addresses of the missing members, where an empty node may have started. */
+bool empty_node_should_probe(const struct member *member, int64_t now_ms);
 
 #endif

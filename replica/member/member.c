@@ -268,15 +268,23 @@ static void handle_invitation(struct member *member, const struct sentinel_group
 {
     if (invitation->registers_id && invitation->registers_id == member->file.membership.group.registers_id)
         member->register_client.probed_ms = member->now_ms;
-    if (!invitation->since || !invitation->registers_id || member_is_monitored(member) ||
-        !member_is_serving(member, member->now_ms) || member->shard.proposed.version || member->switchover.target ||
-        member->unsaved)
+
+    bool is_invited = invitation->since && invitation->registers_id && !member_is_monitored(member);
+    if (!is_invited)
         return;
-    struct membership membership = member->file.membership;
+
+    /* The sentinels copy the next version into the register, so it must come from the serving primary, with no other
+     * change in progress. They repeat the invitation. */
+    bool is_changing = member->shard.proposed.version || member->switchover.target || member->unsaved;
+    if (!member_is_serving(member, member->now_ms) || is_changing)
+        return;
+
     /* The register replaces the quorum, so every promotion must first come to need this node's vote. */
+    struct membership membership = member->file.membership;
     member->invited_until_ms = member->now_ms + INVITATION_MS;
     if (!quorum_is_met(&membership, quorum_bit(&membership, member->file.node)))
         return;
+
     membership.config.version =
         invitation->since > membership.config.version ? invitation->since : membership.config.version + 1;
     membership.group = *invitation;
@@ -290,16 +298,22 @@ void member_handle_status_request(struct member *member, const struct status_req
 {
     bool granted = false, is_ours = member->in_shard && request->membership.shard == member->file.membership.shard;
     member->now_ms = now_ms;
+
+    /* The sender's membership is adopted first, so that a promise is decided on the newest one. */
     if (is_ours)
         member_install_membership(member, &request->membership, false);
     if (is_ours && request->leaving_node && request->leaving_node != member->file.node && member_is_primary(member))
         member_forget(member, request->leaving_node, request->epoch == member->shard.epoch);
     if (member->in_shard)
         handle_invitation(member, &request->invitation);
+
+    /* The epoch in a leave notice requests nothing. A member promises nothing to another group of sentinels, which
+     * could otherwise promote a second primary. */
     if (is_ours && request->epoch && !request->leaving_node &&
         request->membership.group.registers_id == member->file.membership.group.registers_id)
         granted = request->candidate ? vote_grant(member, request->epoch, request->candidate)
                                      : member_promise(member, request->epoch);
+
     *ret_status = member_get_status(member);
     ret_status->granted = granted;
     if (is_ours && member_is_monitored(member) &&
@@ -312,14 +326,19 @@ void member_tick(struct member *member, bool log_fails, int64_t now_ms)
     struct shard_actions actions = {0};
     member->now_ms = now_ms;
     member->ticks++;
+
+    /* While the store is loading, the end of the log is unknown, so only the save proceeds. */
     member_retry_save(member);
     if (!member->in_shard || member->host->is_loading(member->host))
         return;
+
+    /* A node that may be a copy of a member takes no part in the shard. */
     if (member->identity.is_unverified) {
         CHECK(!member_is_primary(member));
         identity_tick(member);
         return;
     }
+
     member_tick_register(member);
     if (member->identity.committed_is_unsaved && !member->save.is_running &&
         member->ticks % TICKS_PER_COMMIT_SAVE == 0) {
@@ -327,16 +346,23 @@ void member_tick(struct member *member, bool log_fails, int64_t now_ms)
         member->host->save_committed(member->host);
     }
     continue_after_save(member);
+
+    /* shard_tick decides on the in-sync set by the state of the disks and links, so those are updated first. */
     member->shard.disk_health = member_disk_health(member);
     links_tick(member);
     synced_tick(member);
     int64_t stretch_ms = member->shard.stretch.ms;
     shard_tick(&member->shard, now_ms, &actions);
     log_stretch(member, stretch_ms);
-    if ((member->file.next_incarnation && !member->unsaved) || member_is_quorum_stale(member) ||
+
+    /* A new incarnation, quorum or address is published with a new version of the same configuration. The incarnation
+     * must be on disk first. */
+    bool has_new_incarnation = member->file.next_incarnation && !member->unsaved;
+    if (has_new_incarnation || member_is_quorum_stale(member) ||
         (member->ticks % TICKS_PER_SECOND == 0 && member_is_membership_stale(member)))
         shard_renew(&member->shard, now_ms, &actions);
     member_run_actions(member, &actions);
+
     if (member->ticks % TICKS_PER_HEARTBEAT == 0)
         member->host->heartbeat(member->host);
     switchover_check_disk(member, log_fails);

@@ -78,6 +78,9 @@ static bool update_quorum(const struct member *member, struct membership *member
 {
     uint32_t self = quorum_bit(membership, member->file.node), voters = self, saved = self, departed = 0;
     struct member_replica replica;
+
+    /* A member that is merely disconnected stays a voter. A saved version counts only if it was acknowledged in this
+     * epoch, which shows that the member has promised no later one. */
     for (uint32_t i = 0; i < membership->config.count; i++) {
         bool is_connected = member->host->find_replica(member->host, membership->config.members[i].node, &replica);
         if (is_connected || !is_gone(member, membership, i))
@@ -86,9 +89,12 @@ static bool update_quorum(const struct member *member, struct membership *member
             replica.ack.saved_version >= member->shard.config.version)
             saved |= 1u << i;
     }
+
     for (uint32_t i = 0; i < SHARD_MEMBERS_MAX; i++)
         if (member->forgotten[i].has_departed)
             departed |= quorum_bit(membership, member->forgotten[i].node);
+
+    /* A shard enrolls with sentinels only while its primary alone is a quorum. */
     uint32_t size = member->now_ms < member->invited_until_ms ? 1 : member->options.min_in_sync;
     return quorum_advance(membership, quorum_make(voters, size), saved, departed & ~voters);
 }
@@ -112,6 +118,7 @@ static void build_membership(const struct member *member, struct membership *ret
     membership_set_config(ret_membership, &member->shard.proposed);
     set_own_address(member, ret_membership);
     identity_propose(member, &ret_membership->config);
+
     for (uint32_t i = ret_membership->config.count; i-- > 0;) {
         const struct shard_member entry = ret_membership->config.members[i];
         if (member->host->find_replica(member->host, entry.node, &replica))
@@ -119,9 +126,13 @@ static void build_membership(const struct member *member, struct membership *ret
         else if (is_gone(member, ret_membership, i))
             ret_membership->config.members[i].in_sync = false;
     }
+
+    /* The replicas' acknowledgements, on which a change of the quorum relies, hold only for the current epoch. */
     if (member_is_primary(member) && !member_is_monitored(member) &&
         ret_membership->config.epoch == member->shard.epoch)
         (void)update_quorum(member, ret_membership);
+
+    /* A member that is gone stays listed while it is a voter, because only quorum_advance may change the voters. */
     for (uint32_t i = ret_membership->config.count; i-- > 0;) {
         uint64_t node = ret_membership->config.members[i].node;
         if (!is_voter(ret_membership, i) && !member->host->find_replica(member->host, node, &replica) &&
@@ -159,11 +170,14 @@ void member_publish(struct member *member, const struct membership *before, stru
     member->shard.proposes_first = member->file.next_incarnation && membership->group.registers_id;
     member->shard.keeps_min_in_sync = member->options.keeps_min_in_sync && membership->group.registers_id;
     member->host->membership_changed(member->host);
+
+    /* Replies from the previous sentinels say nothing about the new ones. */
     if (membership->group.registers_id != before->group.registers_id ||
         membership->group.since != before->group.since) {
         register_client_reset(&member->register_client);
         member_log_sentinel_group(member);
     }
+
     for (uint32_t i = 0; member_is_primary(member) && i < membership->config.count; i++) {
         const struct shard_member *now = &membership->config.members[i],
                                   *then = shard_config_find(&before->config, now->node);
@@ -178,7 +192,10 @@ void member_publish(struct member *member, const struct membership *before, stru
             member_log(member, LOG_LEVEL_INFO, "%s is %s", membership->addresses[i],
                        now->in_sync ? "in sync" : "no longer in sync");
     }
-    if (!member->host->is_loading(member->host) && !member->identity.is_unverified) /* otherwise member_resume does */
+
+    /* A node that is loading, or may be a copy, must not take a role yet. member_resume passes the configuration on
+     * later. */
+    if (!member->host->is_loading(member->host) && !member->identity.is_unverified)
         shard_set_config(&member->shard, &membership->config, member->now_ms, next);
 }
 
@@ -202,24 +219,31 @@ void member_install_membership(struct member *member, const struct membership *m
     if (membership->shard != member->file.membership.shard ||
         !shard_config_is_newer(&membership->config, &member->file.membership.config))
         return;
+
+    /* A member with another incarnation than the listed one may have lost the end of its log. Without sentinels, its
+     * election therefore counts as an unclean failover. */
     const struct membership before = member->file.membership;
     const struct shard_member *self = shard_config_find(&before.config, member->file.node);
-    /* if so, it is elected only if all logs were truncated */
     bool was_truncated = self && self->incarnation != member->file.incarnation;
     if (membership->config.primary == member->file.node && !membership->group.registers_id)
         member->may_lose_writes |= may_lose_writes || was_truncated;
     member->first_record_failed &= membership->config.primary == member->file.node;
+
+    /* A staged membership and a won election were based on the previous membership, and end with it. */
     if (membership->config.version <= member->shard.config.version)
         member_reset_shard(member); /* an old disk has forked the configuration, and its versions do not compare */
     member_unstage(member);
     member->vote.won = 0;
     identity_check_membership(member, membership);
     member->file.membership = *membership;
+
+    /* Nothing waits for the save of a version that the same register holds, because a restart reads it again. */
     if (member_is_monitored(member) && membership->group.registers_id == before.group.registers_id &&
         membership->group.since == before.group.since)
         member_save_soon(member);
     else
         member_save(member);
+
     member_publish(member, &before, &actions);
     member_run_actions(member, &actions);
 }
@@ -299,16 +323,23 @@ static bool needs_poll(const struct shard *shard)
     return proposed->primary == now->primary && proposed->epoch != now->epoch;
 }
 
-/* If the configuration does not change, shard_tick proposes it again. */
+/* Submits shard.proposed: to the register, or without sentinels to shard.conf. If the configuration does not change,
+ * shard_tick proposes it again. */
 static void propose(struct member *member)
 {
     struct membership membership;
     build_membership(member, &membership);
+
+    /* A node that cannot write could not begin the epoch that it proposes, and would only obstruct the sentinels. */
     bool renews =
         membership.config.primary == member->file.node && membership.config.epoch != member->shard.config.epoch;
-    if (member_is_monitored(member) && (renews || (member->shard.proposes_first && !member_is_primary(member))) &&
-        (member->unsaved || member->first_record_failed))
-        return; /* this node could not begin that epoch, and would obstruct the sentinels */
+    bool begins_epoch = renews || (member->shard.proposes_first && !member_is_primary(member));
+    bool cannot_begin = member->unsaved || member->first_record_failed;
+    if (member_is_monitored(member) && begins_epoch && cannot_begin)
+        return;
+
+    /* Without a register, no compare-and-swap reveals that this primary was replaced. A poll checks that before a
+     * removal or a new epoch. */
     if (member_is_monitored(member))
         member_swap_register(member, member->shard.config.version, &membership);
     else if (!vote_allows_epoch(member, membership.config.epoch))
@@ -339,6 +370,9 @@ void member_run_actions(struct member *member, const struct shard_actions *first
     struct shard_actions actions = *first;
     if (actions.save_soon)
         member_save_soon(member);
+
+    /* The order is that of struct shard_actions: the save is scheduled first, so that member->unsaved holds back the
+     * first record. */
     while (actions.save || actions.sync || actions.step_down || actions.become_primary || actions.propose) {
         struct shard_actions next = {0};
         if (actions.save)
@@ -353,6 +387,7 @@ void member_run_actions(struct member *member, const struct shard_actions *first
             propose(member);
         actions = next;
     }
+
     check_min_in_sync(member);
     identity_record_commit(member);
 }

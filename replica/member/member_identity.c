@@ -378,31 +378,63 @@ static void renew_as_replica(struct member *member)
     member_save(member);
 }
 
+/* Returns whether following this primary would discard records that this replica knows to be committed. `conflict` is
+ * the first epoch that both logs have begun differently, or NULL. */
+static bool loses_committed(const struct member *member, const struct sync_reply *sync_reply,
+                            const struct takeover *conflict, bool has_unknown_fork)
+{
+    const struct log_position committed = member->file.committed, common = sync_reply->common;
+    if (sync_reply->mode == SYNC_TRUNCATE && (common.epoch < committed.epoch || common.index < committed.index))
+        return true;
+    if (conflict && committed.epoch >= conflict->epoch)
+        return true;
+
+    /* If it is unknown where the logs diverge, any committed record may be affected. */
+    if (has_unknown_fork && committed.index)
+        return true;
+
+    /* A refused truncation is not repeated as a full sync. */
+    return sync_reply->mode == SYNC_FULL && member->identity.diverged_node == member->file.node && committed.index;
+}
+
 const char *member_accept_primary(struct member *member, struct sync_reply *sync_reply, int64_t now_ms)
 {
     struct shard_file *file = &member->file;
     member->now_ms = now_ms;
+
+    /* The primary's membership may reveal that this disk is a copy. */
     member_install_membership(member, &sync_reply->membership, false);
     if (member->identity.is_unverified)
         return "this data directory is a copy of another node's";
+
+    /* No correct primary sends such a membership, but the steps below must never discard a primary's log. */
+    if (member_is_primary(member))
+        return "its membership lists this node as the primary";
+
     bool has_changed = sync_reply->forced_epoch > file->forced_epoch;
     file->forced_epoch = has_changed ? sync_reply->forced_epoch : file->forced_epoch;
-    bool loses = sync_reply->mode == SYNC_TRUNCATE &&
-                 (sync_reply->common.epoch < file->committed.epoch || sync_reply->common.index < file->committed.index);
+
+    /* The primary has compared only positions. After a rollback, two processes may have begun the same epoch, so equal
+     * positions do not imply equal records. */
     const struct takeover *conflict = lineage_find_conflict(&file->lineage, &sync_reply->lineage);
-    /* The primary has compared only positions. The old lineage stays until the conflicting records are gone. */
     bool has_conflicting_records = conflict && member->shard.tail.epoch >= conflict->epoch;
-    /* The result stays valid after the primary has deleted the part of its log that showed the difference. */
+
+    /* The checksums reveal a fork that the lineages do not. The result stays valid after the primary has deleted the
+     * part of its log that showed the difference. */
     if (sync_reply->checksum && sync_reply->own_checksum)
         member->identity.has_other_record = sync_reply->checksum != sync_reply->own_checksum;
     bool has_unknown_fork = member->identity.has_other_record && !has_conflicting_records;
-    loses |= (conflict && file->committed.epoch >= conflict->epoch) || (has_unknown_fork && file->committed.index);
-    /* A refused truncation is not repeated as a full sync. */
-    loses |= sync_reply->mode == SYNC_FULL && member->identity.diverged_node == file->node && file->committed.index;
-    if (loses && sync_reply->has_forced_epoch && file->committed.epoch >= file->forced_epoch)
+
+    /* `kv promote --force` may discard the committed records of earlier epochs. A primary of an earlier release does
+     * not report whether it was forced. */
+    bool is_protected = sync_reply->has_forced_epoch && file->committed.epoch >= file->forced_epoch;
+    if (is_protected && loses_committed(member, sync_reply, conflict, has_unknown_fork))
         return reject_diverged(member, file->node);
     member->identity.diverged_node = 0;
     member->identity.has_other_record = false;
+
+    /* Records that differ from the primary's must go: by a truncation if the fork is known, and otherwise by a full
+     * sync. */
     if (has_unknown_fork || (has_conflicting_records && sync_reply->mode == SYNC_FULL)) {
         member_log(member, LOG_LEVEL_WARNING,
                    "this log ends at index %llu with records that differ from the primary's; a full sync replaces it",
@@ -414,8 +446,10 @@ const char *member_accept_primary(struct member *member, struct sync_reply *sync
         if (sync_reply->mode == SYNC_CONTINUE || log_position_is_after(sync_reply->common, conflict->last))
             sync_reply->common = conflict->last;
         sync_reply->mode = SYNC_TRUNCATE;
-        sync_reply->lineage = file->lineage;
+        sync_reply->lineage = file->lineage; /* the old lineage stays until the conflicting records are gone */
     }
+
+    /* Commits wait for an in-sync member, so its acknowledgements do not wait for the save of a lineage. */
     const struct shard_member *listed = own_entry(member, &file->membership);
     bool has_new_lineage = !lineage_equal(&file->lineage, &sync_reply->lineage);
     file->lineage = sync_reply->lineage;
@@ -423,6 +457,7 @@ const char *member_accept_primary(struct member *member, struct sync_reply *sync
         member_save(member);
     else if (has_new_lineage)
         member_save_soon(member);
+
     renew_as_replica(member);
     return has_unknown_fork && sync_reply->mode != SYNC_FULL ? "it needs a full sync" : NULL;
 }

@@ -4,19 +4,6 @@
 #include "kvcore/base/check.h"
 #include "replica/member/member_internal.h"
 
-static void check_role(const struct shard *shard)
-{
-    if (shard->role == ROLE_PRIMARY) {
-        CHECK(shard->config.primary == shard->node && shard->config.epoch == shard->epoch);
-        /* Inherited records are committed only together with the epoch's first record. */
-        CHECK(!shard->committed || (shard->first_index && shard->committed >= shard->first_index));
-        CHECK(shard->committed <= shard->tail.index);
-    } else {
-        CHECK(!shard->first_index && !shard->committed);
-    }
-    CHECK(!shard->proposed.version || shard->proposed.version == shard->config.version + 1);
-}
-
 /* A change that waits for shard.conf has a save that is due, running, or to be retried. */
 static void check_save(const struct member *member)
 {
@@ -29,7 +16,7 @@ static void check_save(const struct member *member)
 
 void member_check_invariants(const struct member *member)
 {
-    check_role(&member->shard);
+    shard_check_invariants(&member->shard, SHARD_CHECK_RELEASE);
     check_save(member);
     CHECK(member->poll.kind != POLL_NONE || !member->poll.in_flight);
     CHECK(member->poll.in_flight <= SHARD_MEMBERS_MAX && member->poll.reply_count <= SHARD_MEMBERS_MAX);

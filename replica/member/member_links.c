@@ -121,18 +121,36 @@ static uint32_t count_reached_only_by_sentinels(const struct member *member)
     return count;
 }
 
+/* Returns whether this unresponsive replica stays in the set for now, because the primary's own network may be at
+ * fault. Once removed, the replica could not be promoted. */
 static bool must_stay_in_sync(const struct member *member, const struct shard_peer *peer)
 {
     const struct member_links *links = &member->links;
-    uint32_t needed = member->options.min_in_sync > 2 ? member->options.min_in_sync : 2;
-    int64_t failed_ms = shard_peer_failed_ms(peer);
-    if (!member_is_monitored(member) || !links->down_after_ms || member->now_ms < links->old_sentinel_until_ms ||
-        shard_config_count_in_sync(&member->shard.config) > needed || peer->has_closed ||
-        member->now_ms - failed_ms < SUSPECT_MS ||
-        member->now_ms - failed_ms >= links->down_after_ms + shard_scale_ms(&member->options.times, FAILOVER_MS))
+
+    /* The decision needs link reports, which a sentinel of an earlier release does not send. */
+    if (!member_is_monitored(member) || !links->down_after_ms || member->now_ms < links->old_sentinel_until_ms)
         return false;
-    return !has_majority(member, confirms_self, peer->node, failed_ms + SUSPECT_MS) ||
-           (has_majority(member, reaches_other, peer->node, 0) && count_reached_only_by_sentinels(member) >= needed);
+
+    /* A larger set still has a candidate and meets min_in_sync without this replica. */
+    uint32_t needed = member->options.min_in_sync > 2 ? member->options.min_in_sync : 2;
+    if (shard_config_count_in_sync(&member->shard.config) > needed)
+        return false;
+
+    /* A connection that closed before the timeout points to the replica's process, not to the network. */
+    if (peer->has_closed)
+        return false;
+
+    /* Writes wait meanwhile, so the replica stays only for as long as a failover may take. */
+    int64_t failed_ms = shard_peer_failed_ms(peer);
+    int64_t wait_max_ms = links->down_after_ms + shard_scale_ms(&member->options.times, FAILOVER_MS);
+    if (member->now_ms - failed_ms < SUSPECT_MS || member->now_ms - failed_ms >= wait_max_ms)
+        return false;
+
+    if (!has_majority(member, confirms_self, peer->node, failed_ms + SUSPECT_MS))
+        return true;
+
+    /* The sentinels reach this primary. A failover still helps if they reach enough members that it does not. */
+    return has_majority(member, reaches_other, peer->node, 0) && count_reached_only_by_sentinels(member) >= needed;
 }
 
 /* Returns whether writes wait for this in-sync replica, and not because the primary or every member is slow. */
@@ -151,20 +169,29 @@ static void measure_stalls(struct shard_peer *peer, bool is_stalled_now)
     peer->stalled_share += (is_stalled_now - peer->stalled_share) * SHARD_TICK_MS / STALL_AVERAGE_MS;
 }
 
+/* Turns the sentinels' reports into the fields by which shard_tick keeps or removes this replica. */
 static void check_replica(struct member *member, struct shard_peer *peer)
 {
     const struct shard_member *entry = shard_config_find(&member->shard.config, peer->node);
     bool is_in_sync = entry && entry->in_sync;
+
+    /* A link that was lossy must improve further before it counts as sound, so that the replica does not flap. */
     bool is_lossy = has_majority(member, peer->is_lossy ? still_blames_other : blames_other, peer->node, 0);
+
     measure_stalls(peer, is_in_sync && is_stalled(member, peer));
     if (is_in_sync && member->now_ms - shard_peer_failed_ms(peer) >= SUSPECT_MS)
         member->links.check_until_ms = member->now_ms + CHECK_MS;
+
     if (is_lossy && !peer->is_lossy)
         member_log(member, LOG_LEVEL_WARNING, "the sentinels report packet loss at %s",
                    membership_address(&member->file.membership, peer->node));
     peer->is_lossy = is_lossy;
+
+    /* If the primary's link is the worse one, the target of its switchover appears to fail, but must stay in sync to
+     * take over. */
     bool is_target = member->switchover.target == peer->node && links_is_better(member, peer->node);
     peer->must_stay = is_in_sync && (is_target || must_stay_in_sync(member, peer));
+
     /* After a stall of the primary, every replica appears to have failed. */
     if (!is_overloaded(member) && (peer->must_stay || has_majority(member, doubts_self, peer->node, 0)))
         member->shard.yields_until_ms = member->now_ms + shard_scale_ms(&member->options.times, SHARD_STUCK_MS);
@@ -178,6 +205,9 @@ static void check_own_link(struct member *member)
 {
     struct member_links *links = &member->links;
     int64_t elapsed_ms = member->now_ms - links->switchover_ms;
+
+    /* If the loss continues at this node as a replica, and not at the new primary, the primary's traffic was not its
+     * cause. The hold time then ends. */
     if (!member_is_primary(member)) {
         int64_t as_replica_ms = member->now_ms - links->primary_ms;
         links->replica_ms = member->now_ms;
@@ -188,12 +218,15 @@ static void check_own_link(struct member *member)
             links->hold_ms = 0;
         return;
     }
+
+    /* A switchover may fail, so it is retried within the hold time while this node is still the primary. */
     links->primary_ms = member->now_ms;
     if ((elapsed_ms < links->hold_ms && !links->attempts_left) || !has_majority(member, finds_self_lossy, 0, 0) ||
         !switchover_to_better_link(member))
         return;
     member_log(member, LOG_LEVEL_WARNING,
                "the sentinels report packet loss at this primary: switching over to a replica");
+
     if (elapsed_ms >= links->hold_ms) {
         bool is_relapse = links->hold_ms && elapsed_ms < 2 * HOLD_MS_MAX;
         links->hold_ms = !is_relapse ? HOLD_MS : links->hold_ms < HOLD_MS_MAX ? 2 * links->hold_ms : HOLD_MS_MAX;

@@ -238,37 +238,55 @@ static void on_promotion(struct member *member)
         request_promises(member);
 }
 
+/* Retries the promotion, or fails it with the reason why this member has not promised the epoch. */
+static void handle_refusal(struct member *member, const struct member_status *status)
+{
+    /* A vote must be ELECTION_GAP_EPOCHS above the voter's last promise. If another promise is in the way, the retry
+     * needs a new epoch. */
+    uint64_t epoch = member->poll.epoch;
+    bool has_voted = status->promised + (needs_votes(member) ? ELECTION_GAP_EPOCHS - 1 : 0) >= epoch;
+    if (has_voted && status->promised != epoch)
+        member->vote.requested = 0;
+
+    const char *reason = "still receives heartbeats from the primary";
+    if (status->disk_health >= DISK_FAILING)
+        reason = "cannot write to its disk; stop that node, and try again";
+    else if (has_voted)
+        reason = "has voted in another election; try again";
+    else if (status->role == ROLE_NONE)
+        reason = "has restarted, and has no role yet; try again, or stop that node";
+
+    char text[ERROR_TEXT_BYTES];
+    snprintf(text, sizeof text, "%s %s", membership_address(&member->file.membership, status->node), reason);
+    retry_promotion(member, text);
+}
+
+/* Continues the promotion only if every member that has replied has promised the epoch, and the election still succeeds
+ * on the logs that they report with their promises. */
 static void on_promises(struct member *member)
 {
     const struct member_poll *poll = &member->poll;
-    char text[ERROR_TEXT_BYTES];
+
+    /* A member that is still saving its promise has not refused. It is polled again, regardless of the deadline. */
     for (size_t i = 1; i < poll->reply_count; i++) {
         if (poll->replies[i].granted)
             continue;
-        if (is_saving_promise(member, &poll->replies[i])) {
+        if (is_saving_promise(member, &poll->replies[i]))
             member->promotion.phase = PROMOTION_PROMISING;
-            return;
-        }
-        uint64_t promised = poll->replies[i].promised;
-        bool has_voted = promised + (needs_votes(member) ? ELECTION_GAP_EPOCHS - 1 : 0) >= poll->epoch;
-        if (has_voted && promised != poll->epoch)
-            member->vote.requested = 0;
-        snprintf(
-            text, sizeof text,
-            poll->replies[i].disk_health >= DISK_FAILING ? "%s cannot write to its disk; stop that node, and try again"
-            : has_voted                                  ? "%s has voted in another election; try again"
-            : poll->replies[i].role == ROLE_NONE ? "%s has restarted, and has no role yet; try again, or stop that node"
-                                                 : "%s still receives heartbeats from the primary",
-            membership_address(&member->file.membership, poll->replies[i].node));
-        retry_promotion(member, text);
+        else
+            handle_refusal(member, &poll->replies[i]);
         return;
     }
-    struct election_result again; /* the members may have acknowledged more records between the two polls */
+
+    /* The members may have acknowledged more records between the two polls. */
+    struct election_result again;
     decide_promotion(member, &again);
     if (again.outcome == ELECTION_ELECTED && !again.membership.group.registers_id) {
         again.membership.config.epoch = member->promotion.result.membership.config.epoch;
         member->promotion.result = again; /* its in-sync set is more recent */
     }
+
+    /* This node promises last, so it may have promised a later epoch or granted a lease during the poll. */
     if (again.outcome == ELECTION_BLOCKED)
         retry_promotion(member, again.errmsg.text);
     else if (member->shard.promised > member->promotion.result.membership.config.epoch)
@@ -341,6 +359,7 @@ static void on_removal(struct member *member)
 
 /* --- requests and replies --- */
 
+/* Ends the poll once every request has a reply or has failed, and takes the decision for which it was started. */
 static void finish_poll(struct member *member)
 {
     struct member_poll *poll = &member->poll;
@@ -348,18 +367,26 @@ static void finish_poll(struct member *member)
     poll->kind = POLL_NONE;
     if (!member->in_shard)
         return;
+
+    /* This node's own status may have changed during the poll. */
     poll->replies[0] = member_get_status(member);
-    if (kind == POLL_MEMBERSHIP || kind == POLL_REMOVAL || newest_membership(poll)->group.registers_id ||
-        identity_is_superseded_by(member, newest_membership(poll))) {
-        member_install_membership(member, newest_membership(poll), false);
+
+    /* An election weighs the memberships itself. The newest one is adopted before it only if a register has held it, or
+     * if it shows that this disk is a copy. */
+    const struct membership *newest = newest_membership(poll);
+    bool is_election = kind != POLL_MEMBERSHIP && kind != POLL_REMOVAL;
+    if (!is_election || newest->group.registers_id || identity_is_superseded_by(member, newest)) {
+        member_install_membership(member, newest, false);
         poll->replies[0] = member_get_status(member);
     }
+
     if (member->identity.is_unverified && (kind == POLL_PROMOTION || kind == POLL_PROMISES))
         fail_promotion(member, "this data directory has turned out to be a copy; see the node's log, and try again");
     if (member->identity.is_unverified)
         return;
     if (member_is_monitored(member) && (kind == POLL_START || kind == POLL_REMOVAL))
         return; /* sentinels enrolled the shard during the poll */
+
     if (kind == POLL_REMOVAL)
         on_removal(member);
     else if (kind == POLL_START)
@@ -405,15 +432,19 @@ void poll_start(struct member *member, enum poll_kind kind, uint64_t epoch)
     struct member_poll *poll = &member->poll;
     if (poll->kind != POLL_NONE)
         return;
+
+    /* START and REMOVAL also request the votes for the primary's own election, if one is open (member_vote.c). */
     const struct membership *membership = &member->file.membership;
     poll->epoch = kind == POLL_START || kind == POLL_REMOVAL ? vote_own_epoch(member) : epoch;
     const struct status_request request = {.epoch = poll->epoch,
                                            .candidate = member_is_monitored(member) ? 0 : member->file.node,
                                            .membership = *membership,
                                            .sender_is_serving = member_is_serving(member, member->now_ms)};
+
     int64_t timeout_ms = kind == POLL_MEMBERSHIP || kind == POLL_REMOVAL ? FAST_TIMEOUT_MS : POLL_TIMEOUT_MS;
     if (kind == POLL_REMOVAL && poll->rejected_for)
         timeout_ms = SHARD_TIMEOUT_MS; /* a new epoch needs the replies of distant members too */
+
     poll->kind = kind;
     poll->due_ms = member->now_ms + POLL_PERIOD_MS;
     poll->reply_count = 1;
@@ -423,16 +454,22 @@ void poll_start(struct member *member, enum poll_kind kind, uint64_t epoch)
             poll->in_flight +=
                 member->host->query(member->host, membership->addresses[i], &request,
                                     (uint32_t)shard_scale_ms(&member->options.times, timeout_ms), on_poll_reply);
+
+    /* If no request was sent, no reply will end the poll. */
     if (!poll->in_flight)
         finish_poll(member);
 }
 
+/* Starts the poll that this node's state calls for. A promotion does not wait for the period. */
 void poll_start_if_due(struct member *member)
 {
     bool is_listed_primary = member->file.membership.config.primary == member->file.node;
     enum promotion_phase phase = member->promotion.phase;
+
+    /* A promotion that waits for the register or for its own vote is continued by promotion_advance. */
     if (member->poll.kind != POLL_NONE || phase == PROMOTION_SWAPPING || phase == PROMOTION_VOTING)
         return;
+
     if (phase == PROMOTION_DUE) {
         member->promotion.phase = PROMOTION_NONE;
         poll_start(member, POLL_PROMOTION, 0);

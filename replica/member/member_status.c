@@ -125,16 +125,25 @@ bool member_awaits_register(const struct member *member, uint64_t version)
            register_client_is_swapping(&member->register_client, version, member->now_ms);
 }
 
-/* See struct member_status. A new primary counts as busy while it waits out a long replica-timeout. Otherwise the
- * sentinels would replace each primary before it could drop the absent member. */
+/* See struct member_status. The sentinels and candidates wait for a busy member. */
 static bool is_busy(const struct member *member)
 {
     const struct shard *shard = &member->shard;
+
+    /* A write that has failed is not merely slow, so nothing should wait for it. */
     if (!member->in_shard || member->save.error || member->first_record_failed)
         return false;
-    return member->unsaved || member->save.stage != STAGED_NONE || (member_is_primary(member) && !shard->first_index) ||
-           shard_awaits_disks(shard, member->now_ms) || member_awaits_register(member, shard->proposed.version) ||
-           (member_is_monitored(member) && shard_awaits_timeout(shard, member->now_ms));
+
+    bool is_saving = member->unsaved || member->save.stage != STAGED_NONE;
+    bool awaits_first_record = member_is_primary(member) && !shard->first_index;
+    if (is_saving || awaits_first_record)
+        return true;
+    if (shard_awaits_disks(shard, member->now_ms) || member_awaits_register(member, shard->proposed.version))
+        return true;
+
+    /* A new primary counts as busy while it waits out a long replica-timeout. Otherwise the sentinels would replace
+     * each primary before it could drop the absent member. */
+    return member_is_monitored(member) && shard_awaits_timeout(shard, member->now_ms);
 }
 
 struct member_status member_get_status(const struct member *member)

@@ -18,23 +18,33 @@ static bool is_better(const struct member_replica *a, const struct member_replic
 {
     if (a->ack.disk_health != b->ack.disk_health)
         return a->ack.disk_health < b->ack.disk_health;
+    if (a->ack.bucket_epoch != b->ack.bucket_epoch) /* the other one could not read cold files */
+        return a->ack.bucket_epoch > b->ack.bucket_epoch;
     return a->priority != b->priority ? a->priority < b->priority : a->ack.matched > b->ack.matched;
 }
 
-/* Returns `node` if that replica can take over. If `node` is 0, returns the replica with the best disk, priority and
- * log. Returns 0 if no replica qualifies. `worst` is the worst acceptable disk. */
+/* Returns `node` if that replica can take over. If `node` is 0, returns the replica with the best disk, bucket,
+ * priority and log. Returns 0 if no replica qualifies. `worst` is the worst acceptable disk. */
 static uint64_t choose_target(const struct member *member, uint64_t node, enum disk_health worst,
                               bool needs_better_link)
 {
     const struct shard_config *config = &member->shard.config;
     struct member_replica replica, best = {0};
     uint64_t target = 0;
+
     for (const struct shard_member *entry = config->members; entry < config->members + config->count; entry++) {
-        if (!entry->in_sync || !member->host->find_replica(member->host, entry->node, &replica) ||
-            replica.blocked_reason[0] || replica.ack.disk_health > worst ||
-            (needs_better_link && !links_is_better(member, entry->node)) ||
-            (node ? entry->node != node : !replica.priority))
+        /* Only an in-sync replica has every acknowledged write, and only a connected one can receive the rest. */
+        if (!entry->in_sync || !member->host->find_replica(member->host, entry->node, &replica))
             continue;
+        if (replica.blocked_reason[0] || replica.ack.disk_health > worst)
+            continue;
+        if (needs_better_link && !links_is_better(member, entry->node))
+            continue;
+
+        /* A replica with priority 0 takes over only if the operator names it. */
+        if (node ? entry->node != node : !replica.priority)
+            continue;
+
         if (!target || is_better(&replica, &best)) {
             target = entry->node;
             best = replica;
@@ -118,21 +128,29 @@ static void await_membership(struct member *member)
     }
 }
 
-/* The target must acknowledge a new heartbeat first, because it may be paused. The register must reply too, because no
- * node could serve afterwards without it. Once all writes are committed, their replies get one more step to be sent. */
+/* Steps down in favour of the target once no client would lose a reply, and the target is known to be able to serve. */
 static void step_down_if_drained(struct member *member, const struct member_replica *target)
 {
     struct member_switchover *switchover = &member->switchover;
     struct shard *shard = &member->shard;
     struct shard_actions actions = {0};
-    bool was_drained = switchover->stage == SWITCHOVER_DRAINED;
+
+    /* A failed log may be unable to send its last records. They are not committed, so no client has seen them. */
     bool cannot_drain = shard->disk_health == DISK_FAILING && member->now_ms - switchover->start_ms > FAILED_DRAIN_MS;
-    bool is_drained = (shard->committed == shard->tail.index || cannot_drain) &&
-                      target->ack.heartbeat_ms >= switchover->start_ms && !target->is_unconfirmed &&
-                      (!member_is_monitored(member) || member->register_client.reply_ms >= switchover->start_ms);
+    bool has_committed_all = shard->committed == shard->tail.index || cannot_drain;
+
+    /* The target must acknowledge a new heartbeat first, because it may be paused. The register must reply too, because
+     * no node could serve afterwards without it. */
+    bool target_responds = target->ack.heartbeat_ms >= switchover->start_ms && !target->is_unconfirmed;
+    bool register_responds = !member_is_monitored(member) || member->register_client.reply_ms >= switchover->start_ms;
+
+    /* Once all writes are committed, their replies get one more step to be sent. */
+    bool was_drained = switchover->stage == SWITCHOVER_DRAINED;
+    bool is_drained = has_committed_all && target_responds && register_responds;
     switchover->stage = is_drained ? SWITCHOVER_DRAINED : SWITCHOVER_DRAINING;
     if (!is_drained || !was_drained || !shard_switch_over(shard, switchover->target, member->now_ms, &actions))
         return;
+
     member_log(member, LOG_LEVEL_INFO, "switching over to %s",
                membership_address(&member->file.membership, switchover->target));
     switchover->stage = SWITCHOVER_STEPPED_DOWN;
@@ -141,11 +159,15 @@ static void step_down_if_drained(struct member *member, const struct member_repl
     member->host->pause_clients(member->host, false);
 }
 
+/* Aborts the switchover if it cannot succeed, and otherwise tries to step down. */
 static void await_target(struct member *member)
 {
     const struct shard_member *entry = shard_config_find(&member->shard.config, member->switchover.target);
     struct member_replica target;
     char text[ERROR_TEXT_BYTES];
+
+    /* Once this node has stepped down, no member serves until the new membership is stored. So whatever would prevent
+     * that is checked now, while the clients can simply resume. */
     if (member_is_register_unreachable(member)) {
         member_explain_register(member, text);
         finish(member, -EBUSY, text);
@@ -187,14 +209,20 @@ static bool can_leave_disk(const struct member *member)
     enum disk_health health = member_disk_health(member);
     bool is_healthy = health == DISK_HEALTHY;
     int64_t period_ms = is_healthy ? LOG_SWITCHOVER_PERIOD_MS : 2 * SWITCHOVER_TIMEOUT_MS;
+
     if (!member_is_primary(member) || !member_is_monitored(member))
         return false;
     if (health == DISK_HUNG && member_count_in_sync(member) <= member->options.min_in_sync)
         return false; /* this node could not promise the next epoch, so the new primary would reject all writes */
+
+    /* If a healthy disk rejects a write, that write may be too large for any disk, and must not cause a series of
+     * switchovers. */
     if (switchover->log_switchover_ms && member->now_ms - switchover->log_switchover_ms < period_ms)
         return false;
     if (member_is_register_unreachable(member) || member_is_promoting(member))
         return false;
+
+    /* A switchover helps only if the target's disk is healthy, or better than this one. */
     return choose_target(member, 0, is_healthy ? DISK_HEALTHY : health - 1, false);
 }
 
@@ -210,12 +238,16 @@ void switchover_check_disk(struct member *member, bool log_fails)
     enum disk_health health = member_disk_health(member);
     bool is_healthy = health == DISK_HEALTHY;
     int64_t now_ms = member->now_ms;
+
     if ((!log_fails && is_healthy) || !member_is_primary(member) || !member_is_monitored(member))
         return;
+
+    /* A failure from long ago must not shorten the wait below. */
     if (!switchover->log_failed_ms || now_ms - switchover->log_failed_ms > LOG_SWITCHOVER_PERIOD_MS)
         switchover->log_failed_ms = now_ms;
     if (is_healthy && now_ms - switchover->log_failed_ms < DISK_ERROR_MS)
         return; /* a snapshot may free space, or the replicas may report that their disks are full too */
+
     if (!can_leave_disk(member) || !member_switch_over(member, 0, now_ms))
         return;
     switchover->log_switchover_ms = now_ms;

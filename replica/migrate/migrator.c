@@ -145,12 +145,17 @@ void migrator_handle_reply(struct migrator *migrator, uint64_t tag, const struct
     migrator->now_ms = now_ms;
     if (!is_active(migrator))
         return;
-    if (!reply->error && !store_may_log(migrator->store)) /* handled as a lost reply: the message is sent again */
+
+    /* Without its lease, this primary must not log the outcome. The reply counts as lost, so the message is sent
+     * again. */
+    if (!reply->error && !store_may_log(migrator->store))
         reply = &no_lease;
+
     const struct migrate_reply *result =
         !reply->error && migrate_reply_decode(kv_reply_bytes(reply), &decoded) == 0 ? &decoded : NULL;
     if (result && result->map.len)
         (void)store_adopt_map(migrator->store, result->map);
+
     if (complete_rpc(migrator, &migrator->migration.rpc, tag, result))
         migration_handle_reply(migrator, result, reply);
     if (complete_rpc(migrator, &migrator->notify_rpc, tag, result) && result)
@@ -240,12 +245,28 @@ static bool has_overdue_pin(struct migrator *migrator)
     return migrator_is_due(migrator, migrator->pinned_ms + SPREAD_PIN_MS);
 }
 
+static int64_t read_period_ms(const struct migrator *migrator)
+{
+    const struct slot_ownership *ownership = migrator_ownership(migrator);
+    if (ownership->stage == STAGE_IMPORTED)
+        return READ_IMPORTED_MS;
+    if (migrator->store->runtime.map_is_stale)
+        return READ_BEHIND_MS;
+    return ownership->migration ? READ_MIGRATING_MS : MIGRATOR_READ_MS;
+}
+
+/* Proposes the next slot map while this shard needs a change, and otherwise reads the map periodically. */
 static void poll_register(struct migrator *migrator)
 {
     const struct slot_ownership *ownership = migrator_ownership(migrator);
+
+    /* The source normally reports the outcome, so a target that has imported the slots waits a period before it
+     * reads. */
     if (ownership->stage == STAGE_IMPORTED && migrator->stage != STAGE_IMPORTED)
         migrator->register_call_ms = migrator->now_ms;
     migrator->stage = ownership->stage;
+
+    /* The slots may be frozen until the migration ends, so that change is repeated sooner than the others. */
     bool ends_migration = migrator->migration.phase >= MIGRATION_COMMITTING;
     if (ends_migration || has_other_addresses(migrator) || has_overdue_pin(migrator)) {
         int64_t pause_ms = !ends_migration ? ADDRESSES_MS : migrator->register_calls ? HEDGE_MS : REGISTER_FAILED_MS;
@@ -256,10 +277,10 @@ static void poll_register(struct migrator *migrator)
         }
         return;
     }
-    int64_t period_ms = ownership->stage == STAGE_IMPORTED      ? READ_IMPORTED_MS
-                        : migrator->store->runtime.map_is_stale ? READ_BEHIND_MS
-                        : ownership->migration                  ? READ_MIGRATING_MS
-                                                                : MIGRATOR_READ_MS;
+
+    /* During a migration, a read does not wait for an unresponsive sentinel, but leaves one call for the
+     * compare-and-swap. */
+    int64_t period_ms = read_period_ms(migrator);
     if (migrator->register_calls < (ownership->migration ? REGISTER_CALLS_MAX - 1 : 1) &&
         migrator_is_due(migrator, migrator->register_call_ms + period_ms)) {
         migrator->store->runtime.map_is_stale = false;

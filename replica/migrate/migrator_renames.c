@@ -61,16 +61,25 @@ static void abort_cross_shard(struct rename_state *rename, const char *reason)
     rename->abort_reason = reason;
 }
 
+/* Ends the rename with the target's decision, and with the most specific error that is known for the client. */
 static void finish_with_reply(struct migrator *migrator, struct rename_state *rename,
                               const struct migrate_reply *result)
 {
     char text[ERROR_TEXT_BYTES];
+
+    /* After an abort, the source only queries the outcome. The target rejects that with KV_BUSY, which hides the
+     * cause. */
     int error = result->error == KV_BUSY && rename->abort_error ? rename->abort_error : result->error;
+
+    /* A target of an earlier release rejects a directory with -EPROTO. The client gets -EXDEV, so that it can copy
+     * instead. */
     const char *reason = error == -EXDEV ? rename->abort_reason : NULL;
     if (error == -EPROTO && is_tree(migrator, slot_ownership_intent(migrator_ownership(migrator), rename->number)))
         reason = RENAME_TREE_OLD_TARGET;
     if (reason)
         snprintf(text, sizeof text, RENAME_EXDEV_FORMAT, reason);
+
+    /* The target's commit record has only the error code, so the text comes from its earlier reply. */
     struct bytes message = result->error && rename->rejection[0] ? bytes_of(rename->rejection) : result->text;
     finish_rename(migrator, rename, reason ? -EXDEV : error, reason ? bytes_of(text) : message);
 }
@@ -182,23 +191,31 @@ void renames_step(struct migrator *migrator)
 {
     const struct slot_ownership *ownership = migrator_ownership(migrator);
     uint64_t encoded = 0;
+
     if (!ownership->intent_count)
         migrator->store->runtime.rename_error[0] = '\0';
     if (!store_sends_dir_below(migrator->store, migrator->store->state.tree->root))
         migrator->store->runtime.has_sent_tree = false;
+
+    /* The loop runs backwards, because finishing a rename removes its intent. */
     for (uint32_t i = ownership->intent_count; i-- > 0;) {
         const struct rename_intent *intent = &ownership->intents[i];
         struct rename_state *rename = find_or_begin(migrator, intent);
-        if (rename && !migrator_can_send(migrator, &rename->rpc))
+        if (!rename) { /* out of memory */
+            migrator_wake_in(migrator, MIGRATOR_POLL_MS);
             continue;
-        if (rename &&
-            /* the target was removed by force; keeping the file loses nothing */
-            !slot_map_shard(ownership->map, intent->to))
+        }
+        if (!migrator_can_send(migrator, &rename->rpc))
+            continue;
+
+        /* A target that the map lacks was removed by force, so keeping the file loses nothing. */
+        if (!slot_map_shard(ownership->map, intent->to))
             finish_rename(migrator, rename, KV_MOVED, (struct bytes){0});
-        else if (!rename || !is_ready(migrator, intent, rename) || encoded >= STEP_BYTES)
+        else if (!is_ready(migrator, intent, rename) || encoded >= STEP_BYTES)
             migrator_wake_in(migrator, MIGRATOR_POLL_MS);
         else
             encoded += send_file(migrator, intent, rename);
     }
+
     end_pause(migrator);
 }

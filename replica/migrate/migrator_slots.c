@@ -128,13 +128,18 @@ void migration_handle_reply(struct migrator *migrator, const struct migrate_repl
         result ? result->text
                : bytes_of(reply->text[0] ? reply->text : error_text(reply->error ? reply->error : -EPROTO));
     uint64_t before = export_progress(migration->exporter).acknowledged;
+
+    /* A failed RPC cancels nothing: the batch is sent again, and cancel_if_overdue reports the last reason. */
     snprintf(migration->last_error, sizeof migration->last_error, "%.*s", (int)reason.len,
              reason.len ? reason.data : "");
     if (!result)
         return;
+
     migration->has_replied = true;
     if (result->position > before && result->position <= export_progress(migration->exporter).end)
         measure_link(migrator, result->position - before);
+
+    /* The target confirms the last batch only once it has synced all data, so only that reply allows the commit. */
     if (result->status == MIGRATE_REPLY_REJECTED)
         cancel(migrator, "shard %u rejects the slots: %.*s", migration->to, (int)reason.len, reason.data);
     else if (!export_acknowledge(migration->exporter, result->position))
@@ -213,18 +218,26 @@ static void freeze(struct migrator *migrator, const struct migrating_set *migrat
     enter(migrator, MIGRATION_FROZEN);
 }
 
+/* Freezes the slots if nothing prevents that. Otherwise tries again later, or cancels the migration after a timeout. */
 static void try_freeze(struct migrator *migrator, const struct migrating_set *migrating, bool is_walked)
 {
     const struct coherence *coherence = migrator->store->coherence;
     int64_t waited_ms = migrator->now_ms - migrator->migration.since_ms;
+
+    /* New renames from the slots could otherwise delay the freeze indefinitely. */
     block_renames(migrator->store);
     const char *reason = freeze_blocker(migrator, migrating, is_walked);
     const struct session *locker = reason ? NULL : lock_handoff_blocker(migrator->store, migrating);
+
+    /* Waiting lock requests are failed only when the freeze is otherwise possible. Their clients resend them. */
     if (!reason && !locker) {
         store_cancel_migrating_locks(migrator->store, migrating);
         /* removing a waiter may grant the lock to another */
         locker = lock_handoff_blocker(migrator->store, migrating);
     }
+
+    /* The timeout for a blocker includes several leases, because a dead mount holds up a recall until its lease
+     * ends. */
     if (!reason && !locker)
         freeze(migrator, migrating);
     else if (locker && waited_ms >= MIGRATOR_TIMEOUT_MS)
@@ -276,6 +289,8 @@ static void cancel_if_overdue(struct migrator *migrator)
                migration->last_error[0] ? migration->last_error : "it does not reply");
 }
 
+/* Advances the migration that the slot map assigns to this shard as its source, up to the compare-and-swap that ends
+ * it. */
 void migration_step(struct migrator *migrator)
 {
     const struct slot_ownership *ownership = migrator_ownership(migrator);
@@ -283,18 +298,30 @@ void migration_step(struct migrator *migrator)
         ownership->migration && ownership->migration->from == ownership->number ? ownership->migration : NULL;
     struct shard_runtime *runtime = &migrator->store->runtime;
     struct migration *migration = &migrator->migration;
+
+    /* The slot map alone begins and ends a migration. Requests that were parked for the previous one can then
+     * proceed. */
     if (migration->number != (wanted ? wanted->number : 0)) {
         migration_reset(migrator);
         store_wake_parked(migrator->store);
         if (wanted)
             begin(migrator, wanted);
     }
+
+    /* From COMMITTING on, only the register is left to change, which poll_register does. */
     if (!migration->number || migration->phase >= MIGRATION_COMMITTING)
         return;
+
+    /* The stream has only the bytes in memory, and an upload may complete at any time. */
+    if (migrator->store->tier || migrator->store->state.tree->cold.objects.count) {
+        cancel(migrator, "the source has a bucket, so its slots cannot migrate; stop using the bucket first");
+        return;
+    }
     if (migration->phase == MIGRATION_RECALLING && !remove_expired(migrator)) {
         cancel(migrator, "the source has no space to log the removal of expired keys; free space on its disk");
         return;
     }
+
     size_t bytes = migration->rpc.tag ? 2 * WALK_BYTES : WALK_BYTES; /* build the next batch while one is in flight */
     bool is_walked = export_walk(migration->exporter, bytes);
     struct export_progress progress = export_progress(migration->exporter);
@@ -304,8 +331,12 @@ void migration_step(struct migrator *migrator)
         cancel(migrator, "%s", progress.failure);
         return;
     }
+
+    /* The walk continues at once only while the backlog is small. Otherwise the target's next reply triggers it. */
     if (!is_walked && progress.end - progress.acknowledged < bytes)
         migrator_wake_in(migrator, 0);
+
+    /* Each of these calls may cancel the migration, which frees the exporter. */
     advance(migrator, is_walked);
     if (migration->phase < MIGRATION_COMMITTING)
         send_batch(migrator);

@@ -65,10 +65,18 @@ static const struct member_status *most_up_to_date(const struct shard_config *co
     for (size_t i = 0; i < count; i++) {
         const struct shard_member *member = shard_config_find(config, members[i].node);
         bool is_eligible = member && (!in_sync || member->in_sync) && (!intact || has_intact_log(config, &members[i]));
-        bool wins_tie = best && best != members &&
-                        (!best->priority || (members[i].priority && members[i].disk_health < best->disk_health)) &&
-                        !log_position_is_after(best->tail, members[i].tail);
-        if (is_eligible && (!best || wins_tie || log_position_is_after(members[i].tail, best->tail)))
+        if (!is_eligible)
+            continue;
+
+        if (!best || log_position_is_after(members[i].tail, best->tail)) {
+            best = &members[i];
+            continue;
+        }
+
+        /* members[0] runs the election, and keeps a tie, so that the primary does not change needlessly. */
+        bool is_tie = !log_position_is_after(best->tail, members[i].tail);
+        bool has_better_disk = members[i].priority && members[i].disk_health < best->disk_health;
+        if (is_tie && best != members && (!best->priority || has_better_disk))
             best = &members[i];
     }
     return best;
@@ -300,16 +308,21 @@ void election_unmonitor(const struct member_status *members, size_t count, bool 
 {
     const struct membership *latest = election_newest_membership(members, count);
     *ret_result = (struct election_result){.outcome = ELECTION_BLOCKED};
+
     /* A primary that is alone in sync keeps serving until it learns that an operator has replaced it. */
     if (members[0].is_serving && (latest != &members[0].membership || latest->config.primary != members[0].node)) {
         errmsg_append(&ret_result->errmsg, "the shard has changed meanwhile; its primary is %s",
                       membership_address(latest, latest->config.primary));
         return;
     }
+
+    /* A node that is not serving becomes the primary by this, so the rules of a promotion apply. */
     if (!members[0].is_serving &&
         !(can_promote(latest, members, count, "run `kv sentinel release` there", ret_result) &&
           can_promote_monitored(latest, members, count, forced, ret_result)))
         return;
+
+    /* An in-sync member that does not learn of the release can still be elected by the old sentinels. */
     errmsg_append(&ret_result->errmsg, "%s",
                   forced ? "this node is the primary, without sentinels; not notified: "
                          : "in sync, but not replying: ");
@@ -325,6 +338,7 @@ void election_unmonitor(const struct member_status *members, size_t count, bool 
             return;
         ret_result->may_lose_writes = true;
     }
+
     elect_self(ret_result, latest, members, count, forced, true, random);
     ret_result->membership.group = (struct sentinel_group){0};
     reset_quorum(&ret_result->membership);

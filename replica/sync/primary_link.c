@@ -145,10 +145,13 @@ static void truncate_log(struct primary_link *link)
 
 /* --- messages from the primary --- */
 
+/* Starts the truncation, stream or full sync that the primary has chosen. The log is not modified unless the owner
+ * accepts that primary. */
 static void on_sync_reply(struct primary_link *link, const struct message *message)
 {
     struct kv_reply reply;
     struct sync_reply sync_reply;
+
     int rc = message->type == MESSAGE_RESPONSE && message->id == FOLLOW_ID
                  ? decode_result(link->primary.group.decoder, KV_OP_FOLLOW, 0, &reply)
                  : -EPROTO;
@@ -164,6 +167,8 @@ static void on_sync_reply(struct primary_link *link, const struct message *messa
         disconnect(link, rc, "invalid reply to `follow`");
         return;
     }
+
+    /* The callback may close the link, or turn the reply into a truncation. */
     const char *rejection = link->events->on_sync_reply(link, &sync_reply);
     if (link->closing)
         return;
@@ -172,18 +177,23 @@ static void on_sync_reply(struct primary_link *link, const struct message *messa
         disconnect(link, -ECANCELED, "this replica rejects that primary");
         return;
     }
+
+    /* Byte counts and acknowledgements start again with each sync request, as they do at the primary. */
     link->received = link->copied = 0;
     link->ack = link->sent_ack = (struct ack){0};
     link->skipped = false;
+
     if (sync_reply.mode == SYNC_TRUNCATE) {
         link->truncate_at = (struct log_end){sync_reply.common.epoch, sync_reply.common.index};
         link->events->on_reload(link, false, false);
         truncate_log(link);
         return;
     }
+
     link->state = PRIMARY_LINK_STREAMING;
     if (sync_reply.mode == SYNC_CONTINUE)
         return;
+
     link->state = PRIMARY_LINK_FULL_SYNC;
     link->snapshot_bytes = sync_reply.snapshot_bytes;
     link->logged_ms = clock_now_ms();
@@ -228,6 +238,8 @@ static enum backpressure needed_backpressure(const struct primary_link *link)
 static void acknowledge(struct primary_link *link)
 {
     link->ack.pressure = needed_backpressure(link);
+    link->ack.bucket_epoch = link->engine->role.bucket_epoch;
+    link->ack.bucket_hash = link->engine->role.bucket_hash;
     struct ack ack = link->ack;
     struct buf bytes = {0};
     struct conn *conn = primary_conn_socket(&link->primary);
@@ -299,35 +311,44 @@ void primary_link_tick(struct primary_link *link, const struct shard_times *time
         disconnect(link, -ETIMEDOUT, "the primary timed out");
 }
 
+/* Passes each append to the owner, and acknowledges it unless the connection has broken meanwhile. */
 static void on_message(struct primary_conn *primary, const struct message *message)
 {
     struct primary_link *link = primary->owner;
     struct append append;
     struct ack ack = {0};
+
     if (link->state == PRIMARY_LINK_LOADING)
         return;
     if (link->state == PRIMARY_LINK_CONNECTING) {
         on_sync_reply(link, message);
         return;
     }
+
     if (message->type != MESSAGE_NOTIFICATION || message->error || message->request.op != KV_OP_FEED ||
         append_decode(message->request.value, &append) < 0) {
         primary_conn_break(primary, -EPROTO, "invalid replication message");
         return;
     }
+
+    /* The primary does not resend records that this replica has dropped, so the stream would have a gap. */
     if (link->skipped && append.epoch >= link->ack.promised) {
         disconnect(link, -ECANCELED, "the primary has a new epoch; requesting the records of the rejected epoch again");
         return;
     }
+
     link->received += append.records.len + append.part.len + append.snapshot.len;
     link->events->on_append(link, &append, &ack);
     link->skipped |= (append.records.len || append.part.len) && ack.promised > append.epoch;
     ack.received = link->received;
     ack.partial_bytes = ack.matched == link->ack.matched ? link->ack.partial_bytes + append.part.len : 0;
-    /* a heartbeat alone does not show progress */
+
+    /* A heartbeat alone does not show progress. */
     bool keeps_up = append.records.len || append.snapshot.len || ack.matched >= append.end;
     link->ack = ack;
     link->to_sync = append.to_sync;
+
+    /* on_append breaks the connection if it cannot write or apply the records. */
     if (primary_conn_is_up(primary)) {
         if (keeps_up) { /* a replica that cannot write records must back off */
             link_machine_reset_backoff(&primary->machine);
@@ -350,7 +371,7 @@ static void on_up(struct primary_conn *primary)
     if (link->state == PRIMARY_LINK_LOADING)
         return;
     link->events->fill_sync_request(link, &sync_request);
-    sync_request.accepts_parts = sync_request.renames_trees = true;
+    sync_request.accepts_parts = sync_request.renames_trees = sync_request.reads_extents = true;
     if (link->needs_full_sync || engine_is_corrupt(link->engine))
         sync_request.tail = (struct log_position){0}; /* an empty log forces a full sync */
     int rc = sync_request_encode(&bytes, &sync_request);

@@ -196,20 +196,47 @@ static bool is_unfit(const struct shard *shard, const struct shard_peer *peer, i
     return (peer->disk_health > shard->disk_health || peer->is_lossy) && is_dispensable(shard, peer, now_ms);
 }
 
+/* Returns whether the peer is fit for the in-sync set, and so close to the end of the log that commits wait for it.
+ * Under a steady load it could otherwise never have all committed records, which its admission requires. Call this only
+ * once the epoch has its first record. */
 static bool is_joining(const struct shard *shard, const struct shard_peer *peer, int64_t now_ms)
 {
-    return shard->first_index && peer->incarnation && now_ms - peer->progress_ms < timeout_of(shard, peer) &&
-           !peer->is_saving && !is_unfit(shard, peer, now_ms) && !peer->late_ms && !is_on_hold(peer, now_ms) &&
-           peer->matched >= higher(shard->first_index, overdue_index(shard, peer, now_ms));
+    /* The peer's log position is unknown until its first acknowledgement in this epoch. */
+    if (!peer->incarnation)
+        return false;
+
+    /* Writes must not wait for a peer that has timed out, or that acknowledges nothing until it has saved. */
+    bool has_timed_out = now_ms - peer->progress_ms >= timeout_of(shard, peer);
+    if (has_timed_out || peer->is_saving)
+        return false;
+
+    /* A peer with a worse disk, a lossy link or late heartbeats would soon be removed again. */
+    if (is_unfit(shard, peer, now_ms))
+        return false;
+    if (peer->late_ms || is_on_hold(peer, now_ms))
+        return false;
+
+    /* Until the first record is committed there is no commit index, so a short log would seem to be caught up. */
+    if (peer->matched < shard->first_index)
+        return false;
+
+    /* An older backlog would delay the writes for as long as its transfer takes. */
+    return peer->matched >= overdue_index(shard, peer, now_ms);
 }
 
+/* Advances the commit index to the last record that all in-sync members have, under both the current and the proposed
+ * configuration. The index never falls. */
 static void commit(struct shard *shard, int64_t now_ms, struct shard_actions *actions)
 {
     if (shard->role != ROLE_PRIMARY || !shard->first_index)
         return;
+
     /* A last replica that still acknowledges could never be removed if commits stayed ahead of the syncs. */
     bool needs_sync = shard_commits_synced(shard) || shard->drops_last_replica;
     uint64_t index = needs_sync ? lower(shard->tail.index, shard->synced) : shard->tail.index;
+
+    /* What another incarnation has written does not count for a required member. A joining member may delay further
+     * commits, but cannot undo one. */
     for (uint32_t i = 0; i < shard->peer_count; i++) {
         const struct shard_peer *peer = &shard->peers[i];
         uint64_t incarnation = required_incarnation(shard, peer);
@@ -218,8 +245,11 @@ static void commit(struct shard *shard, int64_t now_ms, struct shard_actions *ac
         else if (is_joining(shard, peer, now_ms))
             index = lower(index, higher(peer->matched, shard->committed));
     }
+
+    /* Inherited records are committed only together with the epoch's first record, as in Raft (section 5.4.2). */
     if (index < shard->first_index || index <= shard->committed)
         return;
+
     shard->committed = index;
     actions->committed = true;
 }
@@ -284,7 +314,7 @@ static void begin_epoch(struct shard *shard, int64_t now_ms, struct shard_action
  * disk may be a snapshot from before that epoch's records. */
 static void become_primary(struct shard *shard, int64_t now_ms, struct shard_actions *actions)
 {
-    if (shard->proposed.version || (shard->config.epoch < shard->promised && now_ms < shard->yields_until_ms))
+    if (shard->config.epoch < shard->promised && now_ms < shard->yields_until_ms)
         return;
     bool may_have_begun = shard->proposes_first && !shard->epoch && shard->promised < shard->config.epoch;
     if (shard->config.epoch < shard->promised || shard->tail.epoch >= shard->config.epoch || may_have_begun)
@@ -364,39 +394,85 @@ static bool has_abandoned_incarnation(const struct shard *shard, const struct sh
     return !peer->matched && !required_incarnation(shard, peer) && now_ms - peer->ack_ms >= shard->times.timeout_ms;
 }
 
-void shard_handle_ack(struct shard *shard, uint64_t epoch, const struct shard_peer *ack, int64_t now_ms,
-                      struct shard_actions *actions)
+/* Returns the entry of the acknowledgement's sender, and adds one if necessary. Returns NULL if the table is full, or
+ * if a later incarnation has replaced the sender. */
+static struct shard_peer *find_sender(struct shard *shard, const struct shard_peer *ack, int64_t now_ms)
 {
-    if (shard->role != ROLE_PRIMARY || epoch != shard->epoch || !is_valid_ack(shard, ack, now_ms))
-        return;
     struct shard_peer *peer = find_peer(shard, ack->node);
-    if (!peer && (peer = alloc_peer(shard, now_ms)))
+    if (!peer) {
+        peer = alloc_peer(shard, now_ms);
+        if (!peer)
+            return NULL;
         *peer = (struct shard_peer){.node = ack->node, .heartbeat_ms = NEVER_MS};
-    if (!peer || (ack->incarnation < peer->incarnation && !has_abandoned_incarnation(shard, peer, now_ms)))
-        return;
+    }
+
+    if (ack->incarnation < peer->incarnation && !has_abandoned_incarnation(shard, peer, now_ms))
+        return NULL;
+
+    /* A reboot may have lost the end of the log, so nothing that another incarnation has acknowledged still counts. */
     if (ack->incarnation != peer->incarnation)
         *peer = (struct shard_peer){.node = ack->node, .incarnation = ack->incarnation, .heartbeat_ms = NEVER_MS};
+    return peer;
+}
+
+/* Updates the peer's log position, which never falls, and the two times by which it is removed from the set. */
+static void record_progress(const struct shard *shard, struct shard_peer *peer, const struct shard_peer *ack,
+                            int64_t now_ms)
+{
     /* A member whose disk is full still replies, and may receive the same bytes repeatedly. That is not progress. */
-    bool has_more =
-        ack->matched > peer->matched || (ack->matched == peer->matched && ack->partial_bytes > peer->partial_bytes);
-    peer->disk_health = ack->disk_health;
-    peer->is_saving = ack->is_saving;
-    if (!ack->heartbeat_ms || ack->heartbeat_ms > peer->heartbeat_ms)
-        peer->ack_ms = now_ms;
-    peer->has_closed = false;
-    bool is_stuck = ack->disk_health == DISK_HUNG && shard->disk_health != DISK_HUNG;
-    if (ack->is_saving ? !is_stuck : has_more || ack->matched == shard->tail.index)
+    bool has_new_record = ack->matched > peer->matched;
+    bool has_new_part = ack->matched == peer->matched && ack->partial_bytes > peer->partial_bytes;
+    bool is_caught_up = ack->matched == shard->tail.index;
+    bool has_progressed = has_new_record || has_new_part || is_caught_up;
+
+    /* A member acknowledges no further record while it saves, so that counts as progress until its disk is hung. If the
+     * primary's disk is hung too, removing the member would only lose a copy. */
+    if (ack->is_saving)
+        has_progressed = ack->disk_health != DISK_HUNG || shard->disk_health == DISK_HUNG;
+    if (has_progressed)
         peer->progress_ms = now_ms;
-    if (ack->matched > peer->matched || ack->matched == shard->tail.index || !peer->record_ms)
+
+    /* A part does not restart this time, so that SHARD_RECORD_MS limits the wait for one large record. */
+    if (has_new_record || is_caught_up || !peer->record_ms)
         peer->record_ms = now_ms;
-    if (has_more) {
+
+    if (has_new_record || has_new_part) {
         peer->matched = ack->matched;
         peer->partial_bytes = ack->partial_bytes;
     }
-    if (ack->heartbeat_ms && ack->heartbeat_ms > peer->heartbeat_ms) {
+}
+
+/* Records the lease that the acknowledgement grants. One with the heartbeat 0 grants none. */
+static void record_heartbeat(struct shard_peer *peer, const struct shard_peer *ack, int64_t now_ms)
+{
+    /* A repeated heartbeat shows that the member can send, but not that it still receives from the primary. */
+    bool is_new = ack->heartbeat_ms && ack->heartbeat_ms > peer->heartbeat_ms;
+    if (is_new || !ack->heartbeat_ms)
+        peer->ack_ms = now_ms;
+
+    if (is_new) {
         peer->heartbeat_ms = ack->heartbeat_ms;
         peer->lease_ms = ack->lease_ms;
     }
+}
+
+void shard_handle_ack(struct shard *shard, uint64_t epoch, const struct shard_peer *ack, int64_t now_ms,
+                      struct shard_actions *actions)
+{
+    /* An acknowledgement of another epoch refers to another primary's log and clock. */
+    if (shard->role != ROLE_PRIMARY || epoch != shard->epoch || !is_valid_ack(shard, ack, now_ms))
+        return;
+    struct shard_peer *peer = find_sender(shard, ack, now_ms);
+    if (!peer)
+        return;
+
+    peer->disk_health = ack->disk_health;
+    peer->is_saving = ack->is_saving;
+    peer->has_closed = false;
+    record_progress(shard, peer, ack, now_ms);
+    record_heartbeat(peer, ack, now_ms);
+
+    /* If all replicas are slow, the lease is stretched (stretch.h) before the round trip is compared with it. */
     if (shard->keeps_min_in_sync &&
         stretch_record_ack(&shard->stretch, ack->heartbeat_ms, shard->settings.lease_ms, now_ms)) {
         apply_stretch(shard);
@@ -404,6 +480,7 @@ void shard_handle_ack(struct shard *shard, uint64_t epoch, const struct shard_pe
     }
     if (ack->heartbeat_ms)
         measure_round_trip(shard, peer, now_ms);
+
     commit(shard, now_ms, actions);
 }
 
@@ -455,19 +532,29 @@ static bool has_timely_peer(const struct shard *shard, int64_t now_ms)
 
 int64_t shard_heartbeat_ms(const struct shard *shard, int64_t now_ms)
 {
-    int64_t stuck_ms = shard_scale_ms(&shard->times, SHARD_STUCK_MS);
-    bool needs_any = false, any_responds = false;
+    /* At the minimum of the set, an election would only interrupt the member that is catching up. */
     if (shard_awaited_member(shard, now_ms) && !shard->resigns && has_timely_peer(shard, now_ms))
         return now_ms;
+
+    int64_t stuck_ms = shard_scale_ms(&shard->times, SHARD_STUCK_MS);
+    bool needs_any = false, any_responds = false;
     for (uint32_t i = 0; i < shard->peer_count; i++) {
         const struct shard_peer *peer = &shard->peers[i];
         uint64_t incarnation = required_incarnation(shard, peer);
+
+        /* Nothing commits until a rebooted or failed member is removed. The leases must expire meanwhile, so that the
+         * other members can help to replace a primary that cannot remove it. */
         if (incarnation && (peer->incarnation > incarnation || now_ms - shard_peer_failed_ms(peer) >= stuck_ms))
             return 0;
         needs_any |= incarnation != 0;
         any_responds |= now_ms - peer->progress_ms < shard->times.timeout_ms;
     }
-    return (needs_any && (!any_responds || shard->resigns)) || now_ms < shard->no_lease_until_ms ? 0 : now_ms;
+
+    /* If no member responds, the link may be broken in one direction only. Heartbeats that still arrive would then
+     * block the failover. */
+    if (needs_any && (!any_responds || shard->resigns))
+        return 0;
+    return now_ms < shard->no_lease_until_ms ? 0 : now_ms;
 }
 
 /* Whether to request a lease is decided as of the last tick, since no acknowledgement could be read after it. */
@@ -556,16 +643,21 @@ bool shard_accept_append(struct shard *shard, uint64_t epoch, int64_t heartbeat_
     bool is_own = shard->role == ROLE_PRIMARY && epoch == shard->epoch; /* an epoch has one primary */
     if (epoch < shard->promised || is_own || !is_plausible_epoch(shard, epoch))
         return false;
+
+    /* The sender has a later epoch, so it has replaced this primary. */
     if (shard->role == ROLE_PRIMARY)
         step_down(shard, actions);
     promise(shard, epoch, actions);
+
     /* A heartbeat that was delayed in a queue gives a weaker bound on the primary's clock than an earlier one. */
-    if (!heartbeat_ms || !shard->last_heartbeat_ms || epoch != shard->epoch ||
-        heartbeat_ms > primary_clock_ms(shard, now_ms)) {
+    bool is_comparable = heartbeat_ms && shard->last_heartbeat_ms && epoch == shard->epoch;
+    if (!is_comparable || heartbeat_ms > primary_clock_ms(shard, now_ms)) {
         shard->last_heartbeat_ms = heartbeat_ms;
         shard->heartbeat_recv_ms = now_ms;
     }
     shard->epoch = epoch;
+
+    /* The acknowledgement will grant a lease, so the promise must be made before it is sent. */
     if (heartbeat_ms) {
         shard->lease_request_ms = now_ms;
         promise_lease(shard, now_ms, actions);
@@ -629,15 +721,25 @@ static bool await_sync(struct shard *shard, uint64_t index, struct shard_actions
 
 bool shard_promise(struct shard *shard, uint64_t epoch, int64_t now_ms, struct shard_actions *actions)
 {
-    if (epoch < shard->promised || epoch <= shard->epoch || !is_plausible_epoch(shard, epoch) ||
-        shard->role == ROLE_NONE)
+    /* The promised epoch itself is granted again, because a candidate repeats its request until the promise is
+     * saved. */
+    if (epoch < shard->promised || epoch <= shard->epoch || !is_plausible_epoch(shard, epoch))
         return false;
-    if (shard->role == ROLE_PRIMARY ? shard_can_read(shard, now_ms) || now_ms < shard->busy_until_ms
-                                    : now_ms < shard->lease_until_ms)
+    if (shard->role == ROLE_NONE)
         return false;
+
+    /* A replica must wait until the lease that it has granted ends, because the primary serves reads until then. A
+     * primary keeps its epoch while it has a lease, or is only busy. */
+    bool is_bound = now_ms < shard->lease_until_ms;
+    if (shard->role == ROLE_PRIMARY)
+        is_bound = shard_can_read(shard, now_ms) || now_ms < shard->busy_until_ms;
+    if (is_bound)
+        return false;
+
     promise(shard, epoch, actions);
     if (shard->role == ROLE_PRIMARY)
         step_down(shard, actions);
+
     /* The only replica can be elected without the old primary in the set, once its log is durable. */
     if (shard->config.primary != shard->node && in_sync(&shard->config, shard->node) &&
         shard_config_count_in_sync(&shard->config) == 2)
@@ -779,4 +881,87 @@ void shard_tick(struct shard *shard, int64_t now_ms, struct shard_actions *actio
         if (update_in_sync(shard, &shard->peers[i], now_ms, actions))
             return;
     commit(shard, now_ms, actions);
+}
+
+/* --- invariants --- */
+
+static const struct shard_peer *peer_of(const struct shard *shard, uint64_t node)
+{
+    for (uint32_t i = 0; i < shard->peer_count; i++)
+        if (shard->peers[i].node == node)
+            return &shard->peers[i];
+    return NULL;
+}
+
+void shard_check_invariants(const struct shard *shard, enum shard_check_scope scope)
+{
+    const struct shard_config *config = &shard->config, *proposed = &shard->proposed;
+    bool is_primary = shard->role == ROLE_PRIMARY;
+
+    /* A primary acts only in the epoch for which the configuration names it, so an epoch has one primary. */
+    CHECK(!is_primary || (config->primary == shard->node && config->epoch == shard->epoch));
+
+    /* Only a primary has a first record. Elections compare the ends of logs, so its log must end in its epoch. */
+    CHECK(!shard->first_index || (is_primary && shard->tail.epoch == shard->epoch));
+
+    /* Inherited records are committed only together with the epoch's first record. */
+    CHECK(!shard->committed || (shard->first_index && shard->committed >= shard->first_index));
+
+    /* The primary is in sync itself, so it has every committed record. */
+    CHECK(shard->committed <= shard->tail.index);
+
+    /* A proposal is a compare-and-swap on the current version, and ends with any newer one. */
+    CHECK(!proposed->version || proposed->version == config->version + 1);
+
+    if (scope == SHARD_CHECK_RELEASE)
+        return;
+
+    /* A member promises an epoch before it takes part in it, so that it rejects all earlier primaries. */
+    CHECK(shard->epoch <= shard->promised && shard->tail.epoch <= shard->promised);
+
+    /* A member promises no other epoch during a lease that it has granted, not even after a restart. */
+    CHECK(!shard->lease_request_ms ||
+          shard->lease_until_ms >= shard->lease_request_ms + with_drift(shard->settings.lease_ms));
+    CHECK(!shard->last_heartbeat_ms || shard->promised_lease_ms >= shard->times.lease_ms);
+
+    /* Epochs never fall, and another primary needs another epoch. */
+    CHECK(!proposed->version || proposed->epoch >= config->epoch + (proposed->primary != config->primary));
+
+    if (!is_primary)
+        return;
+
+    /* A primary with another incarnation than the listed one may have lost committed records. */
+    CHECK(is_configured_primary(shard));
+
+    /* Only the first record shows a later process that a proposal may be in flight. A primary steps down before it
+     * proposes a successor, which may serve before the register's reply arrives here. */
+    CHECK(!proposed->version || (shard->first_index && proposed->primary == shard->node));
+
+    /* Once the last replica is removed, no other disk has the committed records. */
+    bool drops_last_replica = is_alone(proposed, shard->node) && !is_alone(config, shard->node);
+    CHECK(!drops_last_replica || shard->committed <= shard->synced);
+
+    /* Each peer has one entry, and has acknowledged only records that exist. */
+    for (const struct shard_peer *peer = shard->peers; peer < shard->peers + shard->peer_count; peer++) {
+        CHECK(peer->node != shard->node && peer_of(shard, peer->node) == peer);
+        CHECK(peer->matched <= shard->tail.index);
+    }
+
+    /* A proposal may have been applied, so the in-sync members of both configurations can be elected. */
+    const struct shard_config *const configs[] = {config, proposed};
+    for (size_t c = 0; c < 2 && configs[c]->version; c++) {
+        for (uint32_t i = 0; i < configs[c]->count; i++) {
+            const struct shard_member *member = &configs[c]->members[i];
+            if (!member->in_sync || member->node == shard->node)
+                continue;
+
+            /* Commits and reads wait only for peers, so a member without an entry would be ignored. */
+            const struct shard_peer *peer = peer_of(shard, member->node);
+            CHECK(peer);
+
+            /* The member has every committed record, unless it has rebooted since and so cannot be elected. */
+            bool has_committed = peer->incarnation == member->incarnation && peer->matched >= shard->committed;
+            CHECK(!shard->committed || has_committed || peer->incarnation > member->incarnation);
+        }
+    }
 }

@@ -283,4 +283,12 @@ bool shard_awaits_timeout(const struct shard *shard, int64_t now_ms);
 enum { SHARD_TICK_MS = 20 };
 void shard_tick(struct shard *shard, int64_t now_ms, struct shard_actions *actions);
 
+enum shard_check_scope {
+    SHARD_CHECK_RELEASE, /* the invariants that take constant time, and that no message or stored file can violate */
+    SHARD_CHECK_ALL,     /* for tests: also those that rely on correct peers and an intact shard.conf */
+};
+
+/* Aborts if an invariant is violated. Call this between steps. Accepts a zeroed shard. */
+void shard_check_invariants(const struct shard *shard, enum shard_check_scope scope);
+
 #endif

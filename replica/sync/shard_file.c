@@ -34,12 +34,14 @@ static_assert(HEADER_BYTES + TEXTS_BYTES_MAX + NUMBERS_MAX * VARINT_BYTES_MAX + 
 
 static const char magic[8] = {'K', 'V', 'F', 'S', 'H', 'A', 'R', 'D'};
 
+/* Writes one half of the file. New fields go at the end, where earlier releases ignore them. */
 static int encode(const struct shard_file *file, struct buf *out)
 {
     char crc[CRC_BYTES];
     int rc = buf_reserve(out, HEADER_BYTES + 6 * VARINT_BYTES_MAX);
     if (rc < 0)
         return rc;
+
     char *at = out->data + HEADER_BYTES;
     at = put_varint(at, file->node);
     at = put_varint(at, file->incarnation);
@@ -51,6 +53,7 @@ static int encode(const struct shard_file *file, struct buf *out)
     rc = buf_append(out, file->source, strlen(file->source));
     if (rc < 0)
         return rc;
+
     rc = membership_encode(out, &file->membership);
     if (rc == 0)
         rc = PEER_CODEC_PUT(out, (uint64_t)file->promised_lease_ms, file->next_incarnation, file->state,
@@ -69,6 +72,8 @@ static int encode(const struct shard_file *file, struct buf *out)
         rc = PEER_CODEC_PUT(out, file->peak_members);
     if (rc < 0)
         return rc;
+
+    /* The header comes last, because it holds the length. */
     memcpy(out->data, magic, sizeof magic);
     put_u32(out->data + AT_VERSION, file->membership.group.registers_id ? VERSION : VERSION_UNMONITORED);
     put_u32(out->data + AT_LENGTH, (uint32_t)out->len + CRC_BYTES);
@@ -84,8 +89,11 @@ static int decode(const char *half, struct shard_file *ret_file)
     if (memcmp(half, magic, sizeof magic) != 0 || len < HEADER_BYTES + CRC_BYTES || len > HALF_BYTES ||
         crc32c(0, half, len - CRC_BYTES) != get_u32(half + len - CRC_BYTES))
         return -EBADMSG;
+
+    /* The version is read after the checksum, so that a torn half is not taken for a newer format. */
     if (get_u32(half + AT_VERSION) > VERSION)
         return KV_VERSION;
+
     struct decode in = {half + HEADER_BYTES, half + len - CRC_BYTES, false};
     ret_file->saves = get_u64(half + AT_SAVES);
     ret_file->node = decode_varint(&in);
@@ -93,12 +101,15 @@ static int decode(const char *half, struct shard_file *ret_file)
     ret_file->promised = decode_varint(&in);
     ret_file->is_foreign = decode_varint_to(&in, 1);
     ret_file->is_sub = decode_varint_to(&in, 1);
+
     struct bytes source = decode_bytes(&in);
     if (source.len >= sizeof ret_file->source)
         return -EBADMSG;
     if (source.len)
         memcpy(ret_file->source, source.data, source.len);
     membership_decode(&in, &ret_file->membership);
+
+    /* A file of an earlier release ends before some of the following fields. */
     ret_file->promised_lease_ms = peer_codec_has_more(&in) ? (int64_t)decode_varint_to(&in, REPLICA_TIMEOUT_MS_MAX) : 0;
     if (peer_codec_has_more(&in)) {
         ret_file->next_incarnation = decode_varint(&in);
@@ -114,6 +125,7 @@ static int decode(const char *half, struct shard_file *ret_file)
     membership_decode_quorums(&in, &ret_file->membership);
     lineage_decode_processes(&in, &ret_file->lineage);
     ret_file->peak_members = peer_codec_has_more(&in) ? (uint32_t)decode_varint_to(&in, SHARD_MEMBERS_MAX) : 0;
+
     return in.bad || !ret_file->node || !ret_file->incarnation ? -EBADMSG : 0;
 }
 
@@ -129,6 +141,7 @@ int shard_file_load(struct disk *disk, struct shard_file *ret_file)
     char halves[2][HALF_BYTES] = {{0}};
     struct shard_file found[2] = {{0}};
     struct disk_file *file;
+
     int rc = disk_open(disk, SHARD_FILE_NAME, 0, &file);
     if (rc < 0)
         return rc;
@@ -136,12 +149,19 @@ int shard_file_load(struct disk *disk, struct shard_file *ret_file)
     disk_close(file);
     if (len < 0)
         return (int)len;
+
+    /* If a newer kvfs has written one half, the other may lack its latest promise. */
     int first = decode(halves[0], &found[0]), second = decode(halves[1], &found[1]);
     if (first == KV_VERSION || second == KV_VERSION)
         return KV_VERSION;
     if (first < 0 && second < 0)
         return is_empty(halves[0]) || is_empty(halves[1]) ? -ENOENT : -EBADMSG;
-    *ret_file = found[first < 0 || (second == 0 && found[1].saves > found[0].saves)];
+
+    /* A torn save leaves the previous half intact. */
+    bool uses_second = first < 0 || (second == 0 && found[1].saves > found[0].saves);
+    *ret_file = found[uses_second];
+
+    /* The separate commit position applies only until the next save. It is not synced, and so may be torn. */
     const char *committed = halves[1] + AT_COMMITTED;
     if (get_u64(committed) == ret_file->saves &&
         get_u32(committed + COMMITTED_BYTES) == crc32c(0, committed, COMMITTED_BYTES))

@@ -18,7 +18,9 @@ int sync_request_encode(struct buf *out, const struct sync_request *sync_request
                             sync_request->committed.index, sync_request->renames_trees);
     if (rc == 0)
         rc = lineage_encode(out, &sync_request->lineage);
-    return rc < 0 ? rc : lineage_encode_processes(out, &sync_request->lineage);
+    if (rc == 0)
+        rc = lineage_encode_processes(out, &sync_request->lineage);
+    return rc < 0 ? rc : PEER_CODEC_PUT(out, sync_request->reads_extents);
 }
 
 int sync_request_decode(struct bytes bytes, struct sync_request *ret_request)
@@ -42,6 +44,7 @@ int sync_request_decode(struct bytes bytes, struct sync_request *ret_request)
     if (peer_codec_has_more(&decode))
         lineage_decode(&decode, &ret_request->lineage);
     lineage_decode_processes(&decode, &ret_request->lineage);
+    ret_request->reads_extents = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
     decode.bad |= !ret_request->node || !ret_request->incarnation;
     return peer_codec_end(&decode);
 }
@@ -143,7 +146,7 @@ int ack_encode(struct buf *out, const struct ack *ack)
 {
     return PEER_CODEC_PUT(out, PEER_CODEC_VERSION, ack->epoch, ack->promised, ack->matched, ack->synced, ack->received,
                           (uint64_t)ack->heartbeat_ms, (uint64_t)ack->lease_ms, ack->partial_bytes, ack->disk_health,
-                          ack->is_saving, ack->saved_version, ack->pressure);
+                          ack->is_saving, ack->saved_version, ack->pressure, ack->bucket_epoch, ack->bucket_hash);
 }
 
 int ack_decode(struct bytes bytes, struct ack *ret_ack)
@@ -163,5 +166,7 @@ int ack_decode(struct bytes bytes, struct ack *ret_ack)
     ret_ack->saved_version = peer_codec_has_more(&decode) ? decode_varint(&decode) : UINT64_MAX;
     ret_ack->pressure = peer_codec_has_more(&decode) ? (enum backpressure)decode_varint_to(&decode, BACKPRESSURE_ALL)
                                                      : BACKPRESSURE_NONE;
+    ret_ack->bucket_epoch = peer_codec_has_more(&decode) ? decode_varint(&decode) : 0;
+    ret_ack->bucket_hash = peer_codec_has_more(&decode) ? decode_varint(&decode) : 0;
     return peer_codec_end(&decode);
 }

@@ -25,6 +25,7 @@ struct sync_request {
     struct log_position committed; /* see struct shard_file */
     bool renames_trees;            /* once promoted, it can complete the rename of a directory between shards */
     struct lineage lineage;        /* empty from an earlier release */
+    bool reads_extents;            /* it can load files that are in a bucket */
 };
 
 enum sync_mode {
@@ -78,6 +79,8 @@ struct ack {
     /* the version of this epoch's membership that it has saved, or 0; UINT64_MAX from an earlier release */
     uint64_t saved_version;
     enum backpressure pressure; /* that the replica's disk needs */
+    uint64_t bucket_epoch;      /* the replica can use the bucket of this epoch's primary; 0 if it has not found that */
+    uint64_t bucket_hash;       /* of its settings bucket and s3-endpoint */
 };
 
 /* Each function appends to `out`, and returns -ENOMEM on failure. */

@@ -101,12 +101,14 @@ _kv_config() {
 _kv_setup() {
     case "$prev: ${*:1:$#-1} " in
     --ssh-user:*) compgen -u -- "$cur" ;;
-    --cache:* | --days:* | --name:* | --as:* | --limit:*) ;;
+    --cache:* | --max-size:* | --days:* | --name:* | --as:* | --limit:* | --s3-endpoint:* | --s3-region:*) ;;
+    --s3-addressing:*) compgen -W 'auto path host' -- "$cur" ;;
+    --s3-credentials:* | --s3-ca-file:*) compgen -f -- "$cur" ;;
     -o:* | --options:* | --unset:*)
         compgen -P "${cur%"${cur##*,}"}" -W 'hard lazydirtimes nolock notify ro rw soft timeo writeback' -- "${cur##*,}"
         ;;
     --group:*) compgen -g -- "$cur" ;;
-    --dir:* | *" client "*) compgen -d -- "$cur" ;;
+    --dir:* | --bucket:* | *" client "*) compgen -d -- "$cur" ;;
     *" init "* | *" apply "* | *" add "* | *" remove "*) compgen -A hostname -- "$cur" ;;
     *" server "* | *" renew "* | *" rotate "* | *" team "* | *" reset "*) ;;
     *) compgen -W 'init apply server client add remove renew rotate team reset' -- "$cur" ;;

@@ -126,7 +126,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.instance }} rejects writes, because it is full'
-          description: kv du shows what takes the memory. Delete keys, or raise maxmemory.
+          description: kv du shows what takes the memory. Delete keys, or raise maxmemory. With a bucket, see kv top.
 
       - alert: KvfsMemoryNearlyFull
         expr: |
@@ -147,7 +147,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} evicts keys, and {{ $value | humanizePercentage }} of them are soon needed again'
-          description: The data in use does not fit. Raise maxmemory, or add a shard.
+          description: >-
+            The data in use does not fit. Raise maxmemory, or add a shard. With a bucket, see kv top.
 
       - alert: KvfsLogFailed
         expr: >
@@ -197,6 +198,48 @@ groups:
         annotations:
           summary: 'Syncs of the log at {{ $labels.instance }} take {{ $value | humanizeDuration }}'
           description: The disk is overloaded or failing. kv slowlog shows the requests that waited for it.
+
+  - name: kvfs-bucket
+    rules:
+      - alert: KvfsBucketFailed
+        expr: kvfs_bucket_state{state=~"full|failing"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The bucket of {{ $labels.instance }} is {{ $labels.state }}'
+          description: kv info bucket has the error and its remedy.
+
+      - alert: KvfsBucketErrors
+        expr: increase(kvfs_bucket_errors_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'Requests of {{ $labels.instance }} to its bucket have failed'
+          description: A read of a cold file may have failed with EIO. The server's log has the cause.
+
+      - alert: KvfsObjectsLost
+        expr: kvfs_bucket_recently_lost > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'Objects in the bucket of {{ $labels.instance }} were missing or damaged'
+          description: Their files are evicted. Check that no other program or lifecycle rule changes the bucket.
+
+      - alert: KvfsSlowBucket
+        expr: histogram_quantile(0.99, rate(kvfs_bucket_get_duration_seconds_bucket[5m])) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Fetches from the bucket of {{ $labels.instance }} take {{ $value | humanizeDuration }}'
+          description: The bucket's disk or server is overloaded or failing.
+
+      - alert: KvfsMemoryTooSmall
+        expr: |
+          kvfs_bucket_unmovable_bytes / kvfs_memory_max_bytes >= 0.75
+            and kvfs_bucket_size_bytes / kvfs_bucket_max_size_bytes < 0.5
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Inodes and small files fill the memory of {{ $labels.instance }} long before max-size'
+          description: They cannot move to the bucket. Raise maxmemory.
 
   - name: kvfs-clients
     rules:

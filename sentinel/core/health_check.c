@@ -21,12 +21,19 @@ struct health_report {
     bool is_safe;
     bool has_members;        /* see struct sentinel_peers */
     const char *unreachable; /* see attribute_to */
+    const char *lagging;     /* likewise, a replica that replies but is out of sync */
 };
 
 /* Makes the next row name a daemon whose failure explains it, so that `kv top` can group the row. Accepts NULL. */
 static struct health_report *attribute_to(struct health_report *report, const char *address)
 {
     report->unreachable = address;
+    return report;
+}
+
+static struct health_report *attribute_to_lag(struct health_report *report, const char *address)
+{
+    report->lagging = address;
     return report;
 }
 
@@ -47,6 +54,17 @@ static const char *find_unreachable_member(const struct monitor *monitor)
     return NULL;
 }
 
+/* Attributes the next row to a member that does not reply, or else to `sentinel`, or to a lagging member. */
+static struct health_report *attribute_to_member(struct health_report *report, const struct monitor *monitor,
+                                                 const char *sentinel)
+{
+    const char *member = find_unreachable_member(monitor);
+    for (uint32_t i = 0; i < monitor->membership.config.count; i++)
+        if (!monitor->membership.config.members[i].in_sync)
+            attribute_to_lag(report, monitor->nodes[i].address);
+    return attribute_to(report, member ? member : sentinel);
+}
+
 static void add_row(struct health_report *report, enum health_level level, struct bytes text)
 {
     static const char *const levels[] = {"ok", "warning", "danger", "danger"};
@@ -58,7 +76,9 @@ static void add_row(struct health_report *report, enum health_level level, struc
         fields_number(report->fields, "fault", 1);
     if (report->unreachable)
         fields_text(report->fields, "unreachable", "%s", report->unreachable);
-    report->unreachable = NULL;
+    else if (report->lagging)
+        fields_text(report->fields, "lagging", "%s", report->lagging);
+    report->unreachable = report->lagging = NULL;
     report->is_safe &= level < LEVEL_DANGER;
 }
 
@@ -207,13 +227,14 @@ static bool lacks_member(const struct sentinel_peers *peers, const struct slot_m
 }
 
 /* `map` may be NULL. */
-static const char *removal_advice(const struct sentinel_peers *peers, const struct slot_map *map, const char *sentinel)
+static struct errmsg removal_advice(const struct sentinel_peers *peers, const struct slot_map *map,
+                                    const char *sentinel)
 {
-    if (!peers->has_members)
-        return "run `kv sentinel remove`";
-    if (find_missing_acceptor(peers))
-        return LOST_HOST_RESTORE; /* a removal needs a majority */
-    return map && lacks_member(peers, map, sentinel) ? "run `kv sentinel remove`" : LOST_HOST_REPLACE;
+    if (peers->has_members && find_missing_acceptor(peers))
+        return (struct errmsg){.text = LOST_HOST_RESTORE}; /* a removal needs a majority */
+    if (!peers->has_members || (map && lacks_member(peers, map, sentinel)))
+        return (struct errmsg){.text = "run `kv sentinel remove`"};
+    return lost_host_replace(sentinel);
 }
 
 /* The members start a missing sentinel by themselves, but not while the sentinel of a former member is listed. With
@@ -238,19 +259,25 @@ static void check_placement(struct health_report *report, const struct sentinel_
 
 bool health_check_sentinels(const struct sentinel_peers *peers, const struct slot_map *map, struct kv_fields *fields)
 {
-    struct health_report report = {fields, "", true, peers->has_members, NULL};
+    struct health_report report = {fields, "", true, .has_members = peers->has_members};
     struct availability available = count_available(peers, NULL);
+    /* With etcd, the registers need no majority of the sentinels, so one of them is enough. */
     uint32_t needed = peers->are_acceptors ? peers->count / 2 + 1 : 1;
     bool lacks_etcd = !peers->are_acceptors && !available.count;
+
+    /* One sentinel without etcd is a warning. If none reaches it, failover is broken now. */
     for (const struct sentinel_peer *peer = peers->entries; peer < peers->entries + peers->count; peer++)
         check_peer(&report, peers, peer, lacks_etcd ? LEVEL_FAULT : LEVEL_WARNING,
-                   removal_advice(peers, map, peer->address));
+                   removal_advice(peers, map, peer->address).text);
     if (peers->has_members && map)
         check_placement(&report, peers, map);
     if (peers->clone.original[0])
         add_finding(&report, LEVEL_WARNING,
                     "the sentinel at %s is a clone of %s, and does not vote: " REGISTERS_CLONE_REMEDY,
                     peers->clone.address, peers->clone.original);
+
+    /* Report only the worst case: the loss of one sentinel stops failovers, or that of one machine does, or it merely
+     * takes several sentinels. */
     if (available.count <= needed)
         add_finding(attribute_to(&report, find_unreachable_peer(peers)), LEVEL_DANGER,
                     "%u of %u %s available, and the minimum is %u: %s; %s", available.count, peers->count,
@@ -268,6 +295,7 @@ bool health_check_sentinels(const struct sentinel_peers *peers, const struct slo
     else if (available.colocated > 1)
         add_finding(&report, LEVEL_WARNING, "the sentinels %s run on one machine, and would be lost together",
                     available.addresses);
+
     if (report.is_safe)
         add_finding(&report, LEVEL_OK, "%u of %u sentinels are available, and the minimum is %u", available.count,
                     peers->count, needed);
@@ -344,6 +372,9 @@ static bool check_replica(struct health_report *report, const struct monitor *mo
     uint64_t end = primary->last.tail.index, index = node->last.tail.index;
     bool is_replaced =
         node->last_recv_ms && !node->last_error[0] && node->last.node != monitor->membership.config.members[i].node;
+
+    /* Only the first finding is reported, so a cause precedes its symptoms: a replaced replica is also unresponsive,
+     * and a diverged one is usually out of sync. */
     if (is_replaced && report->has_members)
         add_finding(report, LEVEL_WARNING,
                     "a different or empty store replies at %s instead of the replica: an empty member rejoins by "
@@ -356,7 +387,8 @@ static bool check_replica(struct health_report *report, const struct monitor *mo
                     node->address, primary->address);
     else if (!monitor_is_responsive(monitor, i, now_ms))
         add_unreachable(report, "replica", node->address, node->last_error[0] ? node->last_error : "timed out",
-                        node->last_cause, report->has_members ? LOST_HOST_REPLACE : "run `kv forget`");
+                        node->last_cause,
+                        report->has_members ? lost_host_replace(node->address).text : "run `kv forget`");
     else if (monitor_is_diverged(monitor, i))
         add_finding(report, LEVEL_FAULT,
                     "%s has acknowledged writes that the primary lacks; a member may have been rolled back to a "
@@ -371,7 +403,7 @@ static bool check_replica(struct health_report *report, const struct monitor *mo
             "directory away to keep them. Then start it as an empty replica",
             node->address);
     else if (!monitor->membership.config.members[i].in_sync)
-        add_finding(report, LEVEL_WARNING,
+        add_finding(attribute_to_lag(report, node->address), LEVEL_WARNING,
                     "the replica %s is not in sync, %llu records behind; `kv replicas` shows its progress",
                     node->address, (unsigned long long)(end > index ? end - index : 0));
     else
@@ -404,27 +436,34 @@ static void check_shard_member(struct health_report *report, const struct monito
                     addresses.text);
 }
 
+/* Reports the problems of each member, and whether the shard would survive the loss of its primary's machine. */
 static void check_members(struct health_report *report, const struct monitor *monitor,
                           const struct sentinel_peers *peers, int64_t now_ms)
 {
     const struct shard_config *config = &monitor->membership.config;
     const struct monitor_node *primary = &monitor->nodes[shard_config_find(config, config->primary) - config->members];
     uint32_t candidates = 0, remote_candidates = 0, in_sync = 0, min_in_sync = 0;
+    bool has_priority_0 = false; /* a cause of its own, which a failed member must not hide */
+
     for (uint32_t i = 0; i < config->count; i++) {
         const struct monitor_node *node = &monitor->nodes[i];
         bool is_candidate = node != primary && check_replica(report, monitor, i, primary, now_ms);
         candidates += is_candidate;
         remote_candidates += is_candidate && (!node->last.host || node->last.host != primary->last.host);
+
+        /* The last status of an unresponsive member is outdated, and that member cannot acknowledge writes. */
         if (!monitor_is_responsive(monitor, i, now_ms))
             continue;
         check_node(report, node, node == primary, find_missing_acceptor(peers));
         check_memory(report, node, &primary->last);
         in_sync += config->members[i].in_sync;
+        has_priority_0 |= node != primary && config->members[i].in_sync && !node->last.priority;
         min_in_sync = node->last.min_in_sync > min_in_sync ? node->last.min_in_sync : min_in_sync;
     }
-    const char *unreachable = find_unreachable_member(monitor);
+
     if (!candidates)
-        add_finding(attribute_to(report, unreachable), LEVEL_DANGER,
+        add_finding(has_priority_0 ? report : attribute_to_member(report, monitor, find_missing_acceptor(peers)),
+                    LEVEL_DANGER,
                     "no replica could take over from %s: that needs one that is in sync and has a priority above 0 "
                     "(`kvcored --replica-of` creates one)",
                     primary->address);
@@ -433,13 +472,15 @@ static void check_members(struct health_report *report, const struct monitor *mo
                     "every replica that could take over runs on the primary's machine: the shard survives the loss of "
                     "the primary, but not of the machine; add a replica on another machine");
     else if (candidates == 1)
-        add_finding(attribute_to(report, unreachable), LEVEL_WARNING,
+        add_finding(attribute_to_member(report, monitor, NULL), LEVEL_WARNING,
                     "only one replica could take over: after one failure none is left; add another");
+
+    /* A candidate is not enough: the members that remain after a failure must also reach min-in-sync. */
     if (candidates && in_sync <= min_in_sync)
-        add_finding(attribute_to(report, unreachable), LEVEL_DANGER,
-                    "%u members are in sync, and min-in-sync is %u: after a failure writes would be rejected; add a "
-                    "replica, or lower min-in-sync",
-                    in_sync, min_in_sync);
+        add_finding(attribute_to_member(report, monitor, NULL), LEVEL_DANGER,
+                    "%u members are in sync, and min-in-sync is %u: after a failure writes would be rejected; %s",
+                    in_sync, min_in_sync,
+                    in_sync < config->count ? "restore the other members" : "add a replica, or lower min-in-sync");
     check_shard_member(report, monitor);
 }
 
@@ -478,7 +519,7 @@ static const char *find_blocking_daemon(const struct monitor *monitor, const str
 bool health_check_shard(const struct monitor *monitor, const struct sentinel_peers *peers, bool sentinels_are_safe,
                         int64_t now_ms, struct kv_fields *fields)
 {
-    struct health_report report = {fields, monitor->settings->name, true, peers->has_members, NULL};
+    struct health_report report = {fields, monitor->settings->name, true, .has_members = peers->has_members};
     if (monitor->blocked_reason[0])
         add_finding(attribute_to(&report, find_blocking_daemon(monitor, peers)),
                     monitor->is_behind ? LEVEL_FAULT : LEVEL_DANGER, "%s", monitor->blocked_reason);

@@ -1,7 +1,6 @@
 /* The monitor's state machine: phase transitions, and the probes and register calls that are due in each phase. */
 #include "sentinel/core/monitor.h"
 
-#include "kvcore/base/check.h"
 #include "sentinel/core/monitor_internal.h"
 
 #include <stdio.h>
@@ -41,6 +40,14 @@ void monitor_init(struct monitor *monitor, const struct monitor_settings *settin
         .settings = settings, .on_event = on_event, .user = user, .wake_ms = now_ms, .phase_ms = now_ms};
     memcpy(monitor->group.name, settings->name, sizeof monitor->group.name);
     monitor_list_nodes(monitor);
+}
+
+void monitor_reset(struct monitor *monitor, int64_t now_ms)
+{
+    /* A result does not name its call, so no new call may start before the old one has ended. */
+    bool call_pending = monitor->call_pending;
+    monitor_init(monitor, monitor->settings, monitor->on_event, monitor->user, now_ms);
+    monitor->call_pending = call_pending;
 }
 
 void monitor_restart_timeout(struct monitor *monitor, int64_t now_ms)
@@ -261,10 +268,14 @@ struct monitor_node *monitor_on_status(struct monitor *monitor, const char *addr
 {
     const struct shard_config *config = &monitor->membership.config;
     const struct node_status summary = summarize_status(monitor, status);
+
+    /* A newer membership rebuilds `nodes`, so the responder is looked up afterwards. */
     monitor_check_membership(monitor, &summary, &status->membership, now_ms);
     struct monitor_node *node = find_responder(monitor, address, status->node);
     if (!node)
         return NULL;
+
+    /* A non-member's reply is recorded too, for the search for moved members and for the error messages. */
     if (node->last.node != status->node || !monitor_has_replied(node, now_ms))
         node->same_since_ms = now_ms;
     node->last_recv_ms = now_ms;
@@ -272,20 +283,27 @@ struct monitor_node *monitor_on_status(struct monitor *monitor, const char *addr
     node->last_cause = ERROR_CAUSE_NONE;
     node->last = summary;
     monitor->was_in_cluster |= summary.cluster && monitor_matches_map(monitor, &summary);
-    uint32_t at = (uint32_t)(node - monitor->nodes);
     monitor_collect_addresses(monitor, status, now_ms);
-    if (at >= config->count || config->members[at].node != status->node || !monitor_is_ours(monitor, &node->last)) {
+
+    /* Only a member at its listed address takes part in a failover. */
+    uint32_t at = (uint32_t)(node - monitor->nodes);
+    bool is_listed_member = at < config->count && config->members[at].node == status->node;
+    if (!is_listed_member || !monitor_is_ours(monitor, &node->last)) {
         node->promise.is_given = false; /* the member has left this address, and `last` no longer describes it */
         return node;
     }
     monitor_rate_link(monitor, node, status, has_successor(monitor, now_ms), now_ms);
-    if (status->is_serving && status->node == config->primary && node->last.epoch == config->epoch)
+
+    /* A primary that waits only for a slow disk does not serve, but is not considered down either. */
+    bool is_primary = status->node == config->primary;
+    if (is_primary && status->is_serving && node->last.epoch == config->epoch)
         record_serving(monitor, now_ms);
-    else if (status->node == config->primary && status->role != ROLE_NONE && is_making_progress(monitor, at, now_ms))
+    else if (is_primary && status->role != ROLE_NONE && is_making_progress(monitor, at, now_ms))
         monitor->served_ms = now_ms;
+
     /* A reply from before the member's present incarnation would look as if the member had lost its log. */
-    if (status->granted && monitor->phase == MONITOR_PREPARE && epoch == monitor->epoch &&
-        status->incarnation >= config->members[at].incarnation)
+    bool has_promised = status->granted && monitor->phase == MONITOR_PREPARE && epoch == monitor->epoch;
+    if (has_promised && status->incarnation >= config->members[at].incarnation)
         node->promise =
             (struct epoch_promise){true, status->incarnation, status->tail, status->is_synced, status->synced_version};
     return node;
@@ -436,17 +454,26 @@ static void step_prepare(struct monitor *monitor, int64_t now_ms, struct monitor
 
 /* --- scheduling --- */
 
+/* Returns the probe interval of nodes[i], which is short while the monitor waits for that node. */
 static int64_t period_of(const struct monitor *monitor, uint32_t i, int64_t now_ms)
 {
-    if (monitor->nodes[i].reported_ms)
+    const struct monitor_node *node = &monitor->nodes[i];
+    if (node->reported_ms)
         return CANDIDATE_MS;
-    if (monitor->phase == MONITOR_PREPARE && (!monitor->nodes[i].promise.is_given || monitor->nodes[i].last.is_busy))
+
+    /* The election waits for promises, and for members whose disks are busy. */
+    if (monitor->phase == MONITOR_PREPARE && (!node->promise.is_given || node->last.is_busy))
         return fast_poll_ms(monitor, now_ms);
     if (!monitor_has_membership(monitor))
         return probe_ms(monitor);
-    if (i != monitor_primary_index(monitor)) /* monitor_awaits_members needs a recent status */
+
+    /* A replica is probed rarely, unless monitor_awaits_members needs a recent status. */
+    if (i != monitor_primary_index(monitor))
         return monitor->phase == MONITOR_SDOWN && monitor->keeps_min_in_sync ? probe_ms(monitor) : SLOW_MS;
-    return monitor->has_served || monitor->phase != MONITOR_IDLE ? probe_ms(monitor) : FAST_POLL_MS;
+
+    /* Clients are directed to a new primary only after it has been seen serving (monitor_primary). */
+    bool is_new_primary = monitor->phase == MONITOR_IDLE && !monitor->has_served;
+    return is_new_primary ? FAST_POLL_MS : probe_ms(monitor);
 }
 
 /* An empty node at a member's address starts to serve unless it is probed soon. While the primary runs, it detects a
@@ -521,25 +548,6 @@ static void call_register(struct monitor *monitor, int64_t now_ms, struct monito
     monitor->called_ms = now_ms;
 }
 
-static void check_invariants(const struct monitor *monitor, const struct monitor_actions *actions)
-{
-    const struct shard_config *config = &monitor->membership.config;
-    enum monitor_phase phase = monitor->phase;
-    CHECK(config->count <= monitor->node_count && monitor->node_count <= MONITOR_NODES_MAX);
-    for (uint32_t i = 0; i < config->count; i++) /* a promise is attributed to the member with the node's index */
-        CHECK(!monitor->nodes[i].reported_ms &&
-              strcmp(monitor->nodes[i].address, monitor->membership.addresses[i]) == 0);
-    if (monitor_has_membership(monitor))
-        CHECK(!monitor->tombstone_version && shard_config_find(config, config->primary));
-    else
-        CHECK(phase == MONITOR_IDLE && !monitor->has_served);
-    CHECK(phase != MONITOR_PREPARE || monitor->epoch >= config->epoch + 1); /* also holds if the epoch wraps */
-    CHECK(phase != MONITOR_PROMOTE || monitor->call_pending);
-    CHECK(!monitor->call_ends_phase ||
-          (monitor->call_pending && (phase == MONITOR_READ_CONFIG || phase == MONITOR_PROMOTE)));
-    CHECK(!actions->swap || (!actions->get && actions->swap->config.version > actions->expected));
-}
-
 void monitor_step(struct monitor *monitor, uint64_t registers_id, const struct sentinel_list *sentinels, int64_t now_ms,
                   struct monitor_actions *ret_actions)
 {
@@ -566,7 +574,7 @@ void monitor_step(struct monitor *monitor, uint64_t registers_id, const struct s
         schedule_probes(monitor, now_ms, ret_actions);
     monitor_update_blocked_reason(monitor, count_votes(monitor, now_ms), now_ms);
     monitor->wake_ms = ret_actions->wake_ms;
-    check_invariants(monitor, ret_actions);
+    monitor_check_invariants(monitor, ret_actions);
 }
 
 void monitor_build_request(const struct monitor *monitor, uint32_t node, struct status_request *ret_request)

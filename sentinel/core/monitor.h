@@ -195,6 +195,9 @@ struct monitor_actions {
 void monitor_init(struct monitor *monitor, const struct monitor_settings *settings, monitor_on_event *on_event,
                   void *user, int64_t now_ms);
 
+/* Returns to the state after monitor_init. The result of a get or swap in flight must still be reported. */
+void monitor_reset(struct monitor *monitor, int64_t now_ms);
+
 /* Call this when down-after is lowered. The last probe of a healthy primary may be older than the new value. */
 void monitor_restart_timeout(struct monitor *monitor, int64_t now_ms);
 
@@ -207,6 +210,10 @@ void monitor_list_nodes(struct monitor *monitor);
 void monitor_step(struct monitor *monitor, uint64_t registers_id, const struct sentinel_list *sentinels, int64_t now_ms,
                   struct monitor_actions *ret_actions);
 void monitor_build_request(const struct monitor *monitor, uint32_t node, struct status_request *ret_request);
+
+/* Aborts if an invariant is broken. monitor_step calls this with its actions. Tests also call it after an input, with
+ * NULL. */
+void monitor_check_invariants(const struct monitor *monitor, const struct monitor_actions *actions);
 
 /* --- inputs --- */
 

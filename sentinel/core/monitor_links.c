@@ -29,24 +29,33 @@ int64_t monitor_stalled_ms(const struct monitor *monitor, int64_t now_ms)
     return monitor->stalled_ms + (now_ms > monitor->wake_ms ? now_ms - monitor->wake_ms : 0);
 }
 
-/* A stall may hide a retransmission, so a sample that only a stall excuses counts neither as late nor as timely. */
+/* Updates the link's rating and its round-trip time from one sample. `stalled_ms` is the time in which either process
+ * did not run. */
 static void rate_sample(struct link_meter *link, int64_t elapsed_ms, int64_t stalled_ms, bool is_lost)
 {
-    int64_t round_trip_ms = stalled_ms < 0 ? elapsed_ms : elapsed_ms > stalled_ms ? elapsed_ms - stalled_ms : 0;
+    int64_t round_trip_ms = elapsed_ms;
+    if (stalled_ms >= 0)
+        round_trip_ms = elapsed_ms > stalled_ms ? elapsed_ms - stalled_ms : 0;
+
+    /* A stall may hide a retransmission, so a sample that only a stall excuses counts neither as late nor as timely. */
     int64_t limit_ms = is_lost ? MONITOR_TIMEOUT_MS / 2 : 2 * link->round_trip_ms + LATE_MS;
-    uint32_t clean_samples = link->penalty >= LINK_PENALTY_LOSSY ? 2 * CLEAN_SAMPLES : CLEAN_SAMPLES;
-    if (round_trip_ms >= limit_ms) {
+    bool is_late = round_trip_ms >= limit_ms;
+    bool is_timely = elapsed_ms < limit_ms;
+    if (is_late) {
         uint32_t penalty = is_lost ? TIMEOUT_PENALTY : 1, score = link->loss_score + penalty * LATE_SCORE;
         link->penalty += penalty;
         link->loss_score = score < SCORE_MAX ? score : SCORE_MAX;
         link->timely_samples = 0;
-    } else if (elapsed_ms < limit_ms) {
+    } else if (is_timely) {
+        uint32_t clean_samples = link->penalty >= LINK_PENALTY_LOSSY ? 2 * CLEAN_SAMPLES : CLEAN_SAMPLES;
         link->loss_score -= link->loss_score > 0;
         if (++link->timely_samples >= clean_samples)
             link->penalty = link->loss_score = 0;
     }
     if (is_lost)
         return;
+
+    /* The estimate rises slowly, so that one retransmission does not make the next one look timely. */
     if (elapsed_ms < link->round_trip_ms)
         link->round_trip_ms = elapsed_ms;
     else if (round_trip_ms > link->round_trip_ms)
@@ -122,6 +131,8 @@ void monitor_sample_link(struct monitor *monitor, uint32_t i, int64_t now_ms, st
     struct link_meter *link = &monitor->nodes[i].link;
     if (i >= monitor->membership.config.count || !link->process)
         return;
+
+    /* After a lost sample, one probe stays small (end_sample). */
     if (actions->probes & 1u << i) {
         bool is_due = now_ms < monitor->link_check_until_ms ||
                       (i == monitor_primary_index(monitor) && now_ms - link->sample_ms >= IDLE_SAMPLE_MS);
@@ -132,6 +143,7 @@ void monitor_sample_link(struct monitor *monitor, uint32_t i, int64_t now_ms, st
         }
         link->skips_probe = false;
     }
+
     /* Only a late step reveals a stall of this sentinel. */
     if (link->is_in_flight && now_ms - link->sample_ms < MONITOR_TIMEOUT_MS &&
         actions->wake_ms > now_ms + STALL_CHECK_MS)

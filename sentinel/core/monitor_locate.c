@@ -59,15 +59,26 @@ static void drop_old_candidates(struct monitor *monitor, int64_t now_ms)
 static const char *find_moved(const struct monitor *monitor, uint32_t index, int64_t now_ms)
 {
     const struct monitor_node *listed = &monitor->nodes[index];
-    bool is_taken = monitor_has_replied(listed, now_ms);
     if (!listed->address[0] || monitor_is_responsive(monitor, index, now_ms))
         return NULL;
-    for (const struct monitor_node *node = monitor->nodes; node < monitor->nodes + monitor->node_count; node++)
-        if (node->last.node == monitor->membership.config.members[index].node && !node->is_seed &&
-            monitor_has_replied(node, now_ms) && monitor_is_ours(monitor, &node->last) &&
-            (is_taken || now_ms - node->same_since_ms >= MOVED_MS) && strcmp(node->address, listed->address) != 0 &&
-            member_address_may_replace(node->address, listed->address))
+
+    uint64_t member = monitor->membership.config.members[index].node;
+    bool is_taken = monitor_has_replied(listed, now_ms); /* another node replies at the listed address */
+    for (const struct monitor_node *node = monitor->nodes; node < monitor->nodes + monitor->node_count; node++) {
+        if (node->last.node != member || !monitor_has_replied(node, now_ms) || !monitor_is_ours(monitor, &node->last))
+            continue;
+
+        /* An address that only the settings name may be an alias. */
+        if (node->is_seed)
+            continue;
+
+        /* The member may have both addresses, so it gets time to reply at the listed one. */
+        if (!is_taken && now_ms - node->same_since_ms < MOVED_MS)
+            continue;
+
+        if (strcmp(node->address, listed->address) != 0 && member_address_may_replace(node->address, listed->address))
             return node->address;
+    }
     return NULL;
 }
 
@@ -92,17 +103,27 @@ static void propose_addresses(struct monitor *monitor, int64_t now_ms)
 void monitor_locate_members(struct monitor *monitor, int64_t now_ms)
 {
     drop_old_candidates(monitor, now_ms);
+
+    /* A primary that serves corrects its replicas' addresses itself. */
     if (monitor->phase == MONITOR_IDLE)
         return;
+
+    /* A failover that takes long may be probing the wrong addresses, so try the configured ones too. */
     bool is_stalled = now_ms - monitor->suspected_ms >= SEARCH_DELAY_MS;
     for (uint32_t i = 0; is_stalled && i < monitor->settings->node_count; i++)
         add_candidate(monitor, monitor->settings->nodes[i], true, now_ms);
-    if (monitor->phase == MONITOR_PROMOTE || monitor->call_pending || monitor->proposed.config.version ||
-        monitor->register_error[0] || monitor->is_behind || now_ms - monitor->moved_ms < RETRY_MS)
+
+    /* There is room for one proposal, which may be the election. A swap also needs the register's current version. */
+    bool is_register_busy =
+        monitor->phase == MONITOR_PROMOTE || monitor->call_pending || monitor->proposed.config.version;
+    bool is_register_unusable = monitor->register_error[0] || monitor->is_behind;
+    if (is_register_busy || is_register_unusable || now_ms - monitor->moved_ms < RETRY_MS)
         return;
     propose_addresses(monitor, now_ms);
-    /* The members may be looking for the sentinels at their old addresses. */
-    if ((is_stalled || monitor->nodes[monitor_primary_index(monitor)].last.register_unreachable) &&
-        !monitor->proposed.config.version)
+
+    /* The members may be looking for the sentinels at their old addresses. A proposal of new addresses already has the
+     * current list. */
+    bool may_miss_sentinels = is_stalled || monitor->nodes[monitor_primary_index(monitor)].last.register_unreachable;
+    if (may_miss_sentinels && !monitor->proposed.config.version)
         monitor_update_sentinel_list(monitor, now_ms);
 }

@@ -133,15 +133,29 @@ void monitor_check_membership(struct monitor *monitor, const struct node_status 
 {
     const struct sentinel_group *group = &membership->group;
     bool is_enrollable = can_enroll(monitor, status);
-    if (!group->registers_id && is_enrollable)
-        add_primary(monitor, membership);
-    if (!group->registers_id || group->registers_id != monitor->group.registers_id ||
-        strcmp(group->name, monitor->group.name) != 0 || membership->config.version <= monitor_version(monitor))
+
+    /* No sentinels monitor this shard. Only its primary can accept an invitation, and the settings may name only a
+     * replica. */
+    if (!group->registers_id) {
+        if (is_enrollable)
+            add_primary(monitor, membership);
         return;
-    if (membership->config.version > group->since) { /* later versions can only come from the register */
+    }
+
+    bool is_our_group =
+        group->registers_id == monitor->group.registers_id && strcmp(group->name, monitor->group.name) == 0;
+    if (!is_our_group || membership->config.version <= monitor_version(monitor))
+        return;
+
+    /* A version after that of the enrollment can only come from the register, so it needs no confirmation. */
+    if (membership->config.version > group->since) {
         if (!monitor_has_membership(monitor) || membership->shard == monitor->membership.shard)
             monitor_learn(monitor, membership, now_ms);
-    } else if (is_enrollable && !monitor->call_pending && membership->config.version > monitor->stored_version) {
+        return;
+    }
+
+    /* The primary has created this version in reply to an invitation. It counts only once the register has it. */
+    if (is_enrollable && !monitor->call_pending) {
         monitor->proposed = *membership;
         monitor->expected = monitor->stored_version;
     }

@@ -59,6 +59,8 @@ static void emit_epoch(const struct monitor *monitor)
 void monitor_emit_changes(const struct monitor *monitor, const struct membership *before)
 {
     const struct membership *membership = &monitor->membership;
+
+    /* Members can be compared only within one shard, so a tombstone or a new shard gets a single event. */
     if (!membership->shard) {
         if (before->shard)
             monitor_emit(monitor, "vacant", "the shard's data is discarded, and its former members are fenced");
@@ -69,8 +71,10 @@ void monitor_emit_changes(const struct monitor *monitor, const struct membership
                      membership_address(membership, membership->config.primary));
         return;
     }
+
     if (membership->config.epoch != before->config.epoch)
         emit_epoch(monitor);
+
     for (uint32_t i = 0; i < membership->config.count; i++) {
         const struct shard_member *now = &membership->config.members[i];
         const struct shard_member *then = shard_config_find(&before->config, now->node);
@@ -132,17 +136,23 @@ static enum monitor_blocker describe_search(const struct monitor *monitor, struc
 static enum monitor_blocker describe_stall(const struct monitor *monitor, struct errmsg *reason, int64_t now_ms)
 {
     const struct shard_config *config = &monitor->membership.config;
-    uint32_t primary = monitor_primary_index(monitor), missing = 0;
+    uint32_t primary = monitor_primary_index(monitor);
+
+    /* An in-sync member that replies could take over, so the reason why it has not promised comes first. */
     for (uint32_t i = 0; i < config->count; i++) {
         const struct monitor_node *node = &monitor->nodes[i];
-        if (config->members[i].in_sync && monitor_is_responsive(monitor, i, now_ms) && !node->promise.is_given &&
-            (node->last.is_busy || node->last.disk_health >= DISK_FAILING)) {
+        if (!config->members[i].in_sync || !monitor_is_responsive(monitor, i, now_ms))
+            continue;
+
+        bool is_disk_failing = node->last.disk_health >= DISK_FAILING;
+        if (!node->promise.is_given && (node->last.is_busy || is_disk_failing)) {
             errmsg_append(reason, "the failover waits for %s, whose disk is %s", node->address,
-                          node->last.disk_health >= DISK_FAILING ? disk_health_name(node->last.disk_health) : "slow");
+                          is_disk_failing ? disk_health_name(node->last.disk_health) : "slow");
             return BLOCKER_OTHER;
         }
-        if (config->members[i].in_sync && i != primary && monitor_is_responsive(monitor, i, now_ms) &&
-            node->last.promised <= config->epoch) {
+
+        /* A replica promises a higher epoch only after the primary's lease has expired. */
+        if (i != primary && node->last.promised <= config->epoch) {
             errmsg_append(
                 reason,
                 "%s is still in contact with the primary, or cannot write to its disk; the primary, seen from here: %s",
@@ -150,10 +160,15 @@ static enum monitor_blocker describe_stall(const struct monitor *monitor, struct
             return BLOCKER_OTHER;
         }
     }
+
+    uint32_t missing = 0;
     errmsg_append(reason, "no member can take over (in sync, priority above 0): ");
     for (uint32_t i = 0; i < config->count; i++)
         if (config->members[i].in_sync && !monitor_is_responsive(monitor, i, now_ms))
             errmsg_append(reason, "%s%s", missing++ ? " or " : "start ", monitor->nodes[i].address);
+
+    /* A running primary cannot drop the missing members while the in-sync set is at min-in-sync. It needs a lower
+     * minimum, not a promotion. */
     const struct node_status *last = &monitor->nodes[primary].last;
     bool is_at_minimum = monitor_is_responsive(monitor, primary, now_ms) && last->role == ROLE_PRIMARY &&
                          shard_config_count_in_sync(config) <= last->min_in_sync;
@@ -186,43 +201,63 @@ static void describe_replaced(const struct monitor *monitor, const char *address
         errmsg_append(reason, "`kv sentinel adopt %s`", monitor->settings->name);
 }
 
+/* Appends the first reason that keeps the shard from having a primary or from failing over, if there is one. */
 static enum monitor_blocker build_blocked_reason(const struct monitor *monitor, uint32_t votes, int64_t now_ms,
                                                  struct errmsg *reason)
 {
-    const char *replaced = find_replaced(monitor, now_ms);
+    /* Every failover needs the register, so its problems are reported even while the primary serves. */
     if (monitor->register_error[0]) {
         errmsg_append(reason, "%s", monitor->register_error);
         return BLOCKER_REGISTER;
-    } else if (monitor->is_behind) {
+    }
+    if (monitor->is_behind) {
         errmsg_append(reason,
                       "the register has lost the shard's latest membership: run `kv sentinel release` at the primary");
-    } else if (!monitor_has_membership(monitor) && now_ms - monitor->phase_ms >= BLOCKED_AFTER_MS) {
-        return describe_search(monitor, reason);
-    } else if (monitor->phase == MONITOR_IDLE || now_ms - monitor->suspected_ms < BLOCKED_AFTER_MS) {
         return BLOCKER_OTHER;
-    } else if (replaced) {
+    }
+
+    /* A search or a failover needs an explanation only if it takes longer than usual. */
+    if (!monitor_has_membership(monitor) && now_ms - monitor->phase_ms >= BLOCKED_AFTER_MS)
+        return describe_search(monitor, reason);
+    if (monitor->phase == MONITOR_IDLE || now_ms - monitor->suspected_ms < BLOCKED_AFTER_MS)
+        return BLOCKER_OTHER;
+
+    /* No failover can help if only other stores reply at the members' addresses. */
+    const char *replaced = find_replaced(monitor, now_ms);
+    if (replaced) {
         describe_replaced(monitor, replaced, reason);
-    } else if (monitor_awaits_catch_up(monitor, now_ms)) {
+        return BLOCKER_OTHER;
+    }
+
+    /* These keep a failover from starting (step_sdown). */
+    if (monitor_awaits_catch_up(monitor, now_ms)) {
         errmsg_append(reason, "too few members are in sync, and a replica is catching up: wait, or lower min-in-sync");
-    } else if (votes < monitor_quorum(monitor)) {
+        return BLOCKER_OTHER;
+    }
+    if (votes < monitor_quorum(monitor)) {
         errmsg_append(reason,
                       "%u of %u sentinels consider the primary down, and the quorum is %u; see `kv sentinel status`",
                       votes, monitor->group.sentinels.count, monitor_quorum(monitor));
         return BLOCKER_QUORUM;
-    } else if (monitor->phase == MONITOR_SDOWN && monitor_awaits_members(monitor, now_ms)) {
+    }
+    if (monitor->phase == MONITOR_SDOWN && monitor_awaits_members(monitor, now_ms)) {
         errmsg_append(reason, "too few members are ready for a failover: start them, or wait until they have loaded");
         return BLOCKER_MEMBER;
-    } else if (now_ms - monitor->phase_ms < PHASE_BLOCKED_AFTER_MS) {
-        errmsg_append(reason, "%s", monitor->blocked_reason); /* too early to diagnose this attempt */
+    }
+
+    /* A blocked failover restarts again and again. Until this attempt can be diagnosed, the last one's reason stays, so
+     * that each attempt does not emit it again. */
+    if (now_ms - monitor->phase_ms < PHASE_BLOCKED_AFTER_MS) {
+        errmsg_append(reason, "%s", monitor->blocked_reason);
         return monitor->blocker;
-    } else if (monitor->phase != MONITOR_PREPARE) {
+    }
+
+    if (monitor->phase != MONITOR_PREPARE) {
         errmsg_append(reason,
                       "the failover waits for the sentinels' register; `kv sentinel status` shows which of them reply");
         return BLOCKER_REGISTER;
-    } else if (monitor_candidate(monitor) < 0) {
-        return describe_stall(monitor, reason, now_ms);
     }
-    return BLOCKER_OTHER;
+    return monitor_candidate(monitor) < 0 ? describe_stall(monitor, reason, now_ms) : BLOCKER_OTHER;
 }
 
 void monitor_update_blocked_reason(struct monitor *monitor, uint32_t votes, int64_t now_ms)

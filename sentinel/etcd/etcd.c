@@ -217,6 +217,8 @@ static void advance_register(struct etcd_call *call, const struct etcd_result *r
         finish(call, 0, &value, "");
 }
 
+/* Adds or removes call->address. Runs again with the list that is read after each write, until that list is as
+ * requested. */
 static void advance_change(struct etcd_call *call, const struct etcd_entry *entry, struct sentinel_list *list)
 {
     const char *address = call->address;
@@ -224,6 +226,9 @@ static void advance_change(struct etcd_call *call, const struct etcd_entry *entr
     while (at < list->count && strcmp(list->addresses[at], address) != 0)
         at++;
     bool listed = at < list->count;
+
+    /* A duplicate of our write may have been applied although the response says otherwise (etcd_client.h). The list
+     * therefore decides the result, and has_written only tells a change from a list that needed none. */
     if (call->kind == ADD && listed) {
         finish_with_message(call, 0, call->has_written ? "%s is now a sentinel" : "%s is already a sentinel", address);
     } else if (call->kind == ADD && !etcd_layout_is_address(bytes_of(address))) {
@@ -262,17 +267,40 @@ static void adopt(const struct etcd_call *call, uint64_t revision, uint64_t id, 
         return;
     etcd->revision = revision;
     etcd->adoptions++;
+
+    /* A get or swap repairs nothing, and only a refresh creates a missing id or notifies the watchers of a new one. */
     if (call->kind != REFRESH && (id != etcd->registers.id || !list->count))
         refresh_in(etcd, 0);
+
+    /* If etcd has lost the list, the last known one is kept, and advance_list writes it back. */
     etcd->registers.id = id;
     if (list->count)
         etcd->registers.sentinels = *list;
+
+    /* A successful read does not show that etcd accepts writes, so it does not clear the error of a failed probe. */
     if (id && list->count && !etcd->probe_has_failed)
         etcd->registers.last_error[0] = '\0';
     else if (!id && !etcd->registers.last_error[0])
         strcpy(etcd->registers.last_error, "etcd has lost the registers; wait a moment while new ones are created");
 }
 
+/* Continues a call whose id etcd still has, and that reads or changes the sentinel list. `list` is NULL if the stored
+ * list is invalid. */
+static void advance_list(struct etcd_call *call, const struct etcd_entry *entry, struct sentinel_list *list)
+{
+    if (!entry->mod_revision)
+        write_sentinels(call, entry, &call->etcd->registers.sentinels);
+    else if (!list)
+        finish_with_foreign_key(call, call->etcd->layout.sentinels_key);
+    else if (call->kind != REFRESH)
+        advance_change(call, entry, list);
+    else if (!call->is_probing)
+        probe(call);
+    else
+        finish(call, 0, NULL, "");
+}
+
+/* Handles a response: either finishes the call, or sends its next transaction. */
 static void advance(struct etcd_call *call, const struct etcd_result *result)
 {
     struct etcd *etcd = call->etcd;
@@ -281,6 +309,9 @@ static void advance(struct etcd_call *call, const struct etcd_result *result)
     struct sentinel_list list = {0};
     bool list_is_valid = etcd_layout_decode_sentinels(buf_bytes(&list_entry->value), &list) == 0;
     adopt(call, result->revision, id, &list);
+
+    /* Only a refresh follows a change of the id. Any other call stays bound to the id under which it started, because
+     * its expected version means nothing in other registers. */
     if (call->kind == REFRESH)
         call->id = id;
 
@@ -297,16 +328,8 @@ static void advance(struct etcd_call *call, const struct etcd_result *result)
                             etcd->layout.id_key);
     else if (call->kind == GET || call->kind == SWAP)
         advance_register(call, result);
-    else if (!list_entry->mod_revision)
-        write_sentinels(call, list_entry, &etcd->registers.sentinels);
-    else if (!list_is_valid)
-        finish_with_foreign_key(call, etcd->layout.sentinels_key);
-    else if (call->kind == REFRESH && !call->is_probing)
-        probe(call);
-    else if (call->kind == REFRESH)
-        finish(call, 0, NULL, "");
     else
-        advance_change(call, list_entry, &list);
+        advance_list(call, list_entry, list_is_valid ? &list : NULL);
 }
 
 static void on_result(void *user, int rc, const struct etcd_result *result, const char *reason)

@@ -129,6 +129,7 @@ int64_t paxos_tick(struct paxos *paxos, int64_t now_ms)
             watch->on_change(watch->user);
     }
     paxos->is_ticking = false;
+    paxos_check_invariants(paxos, PAXOS_CHECK_CHEAP);
     return paxos->wake_ms;
 }
 

@@ -231,27 +231,38 @@ static bool is_later(const struct paxos_vote *a, const struct paxos_vote *b)
     return (order ? order : paxos_ballot_compare(a->accepted, b->accepted)) > 0;
 }
 
-/* If the spare file has content, a save may have been interrupted. The vote then counts only once it is saved again. */
+/* Loads the later of the votes in a register's two files (paxos_file.h). */
 static int load_vote(struct disk *disk, const char *file, struct paxos_vote *vote)
 {
     char spare_file[PAXOS_FILE_NAME_BYTES];
     struct paxos_vote spare = {0};
     snprintf(spare_file, sizeof spare_file, PAXOS_SPARE_PREFIX "%s", file);
-    int rc = read_vote(disk, file, vote), spare_rc = read_vote(disk, spare_file, &spare);
-    if (spare_rc == 0 && (rc == -EBADMSG || rc == -ENODATA || (rc == 0 && is_later(&spare, vote)))) {
+    int rc = read_vote(disk, file, vote);
+    int spare_rc = read_vote(disk, spare_file, &spare);
+
+    /* Saves alternate between the files, so the main file may be empty, torn or outdated. */
+    bool is_main_unusable = rc == -EBADMSG || rc == -ENODATA;
+    if (spare_rc == 0 && (is_main_unusable || (rc == 0 && is_later(&spare, vote)))) {
         vote_set_content(vote, spare.content);
         rc = 0;
     } else {
         buf_close(&spare.content);
     }
-    if (spare_rc < 0 && spare_rc != -EBADMSG && spare_rc != -ENODATA && spare_rc != -ENOENT)
+
+    /* A spare that cannot be read may have the later vote, so the main file alone is not enough. */
+    bool spare_has_content = spare_rc == 0 || spare_rc == -EBADMSG;
+    if (!spare_has_content && spare_rc != -ENODATA && spare_rc != -ENOENT)
         return spare_rc;
     if (rc < 0)
         return rc;
-    if (spare_rc == 0 || spare_rc == -EBADMSG) {
+
+    /* A save may have been interrupted before its sync. The vote then counts only once it is saved again. */
+    if (spare_has_content) {
         mark_unsaved(&vote->save);
         return 0;
     }
+
+    /* The spare is empty or missing. Earlier releases wrote none, and the next save then creates it. */
     vote->location = spare_rc == -ENODATA ? PAXOS_FILE_MAIN : PAXOS_FILE_UNKNOWN;
     return buf_append(&vote->saved, vote->content.data, vote->content.len);
 }

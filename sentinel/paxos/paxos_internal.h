@@ -113,6 +113,12 @@ struct paxos {
     bool is_ticking, is_closing;
 };
 
+/* Returns whether this sentinel has replied to itself without the network. Such a reply does not confirm an address. */
+static inline bool paxos_is_internal_reply(const struct paxos *paxos, const struct paxos_message *reply)
+{
+    return reply->acceptor == paxos->acceptor.id && reply->addressee == reply->acceptor;
+}
+
 /* paxos_state.c */
 uint64_t paxos_random(struct paxos *paxos);
 /* Requests an immediate tick. */
@@ -147,6 +153,8 @@ int paxos_proposer_call(struct paxos *paxos, enum paxos_call_kind kind, const ch
 void paxos_proposer_handle_reply(struct paxos *paxos, const struct paxos_message *reply);
 void paxos_proposer_tick(struct paxos *paxos);
 void paxos_proposer_close(struct paxos *paxos);
+/* The part of paxos_check_invariants that needs the proposer's private types. */
+void paxos_proposer_check_rounds(const struct paxos *paxos);
 
 /* paxos_bootstrap.c */
 void paxos_bootstrap_handle_reply(struct paxos *paxos, const struct paxos_message *reply);
@@ -177,6 +185,14 @@ void paxos_reconfig_handle_reply(struct paxos *paxos, const struct paxos_message
 void paxos_reconfig_record_rejection(struct paxos *paxos, const char *address, const char *reason);
 void paxos_reconfig_tick(struct paxos *paxos);
 void paxos_reconfig_close(struct paxos *paxos);
+
+/* paxos_invariants.c */
+enum paxos_check_level {
+    PAXOS_CHECK_CHEAP, /* paxos_tick checks these, also in release builds */
+    PAXOS_CHECK_ALL,   /* for tests: visits every register and call, and assumes correct peers and files */
+};
+/* Aborts if an invariant is broken. Must not be called from a callback. */
+void paxos_check_invariants(const struct paxos *paxos, enum paxos_check_level level);
 
 /* paxos_errors.c. */
 /* Appends the addresses selected by `mask`, joined by `separator`. */

@@ -100,8 +100,8 @@ void paxos_locate_handle_reply(struct paxos *paxos, const struct paxos_message *
     struct paxos_search *search = &paxos->search;
     int index = paxos_address_find(&paxos->members->list, reply->address);
     reset_if_outdated(paxos);
-    if (reply->acceptor == paxos->acceptor.id && reply->addressee == reply->acceptor)
-        return; /* delivered internally, so the reply does not confirm the address */
+    if (paxos_is_internal_reply(paxos, reply))
+        return;
     locator_report(&search->locator, reply->address, reply->acceptor, paxos->now_ms);
     if (index < 0 || !(search->awaited >> index & 1))
         return;

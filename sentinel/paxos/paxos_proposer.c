@@ -19,6 +19,7 @@
  *
  * Rejected: adding measured round trips to the backoff. The preempted proposer would then still run a whole round.
  */
+#include "kvcore/base/check.h"
 #include "sentinel/paxos/paxos_internal.h"
 
 #include <stdio.h>
@@ -227,10 +228,13 @@ static void retry_read(struct paxos *paxos, struct paxos_round *round)
 {
     int64_t extra_ms = round->saving_until_ms ? (paxos->now_ms - round->read_start_ms) / 8 : 0;
     extra_ms = extra_ms < SAVING_MS / 4 ? extra_ms : SAVING_MS / 4;
+
     if (round->retry_ms == NEVER)
         round->retry_ms = paxos->now_ms + READ_RETRY_MS + extra_ms;
     if (!paxos_is_due(paxos, round->retry_ms))
         return;
+
+    /* The other round is making progress if the newest ballot has changed, or if the acceptors are still saving. */
     bool awaits_disks = paxos_poll_awaits_disks(paxos, &round->poll);
     if (awaits_disks || paxos_ballot_compare(round->newest, round->stuck) != 0) {
         round->stuck = round->newest;
@@ -238,6 +242,9 @@ static void retry_read(struct paxos *paxos, struct paxos_round *round)
     }
     if (awaits_disks && extra_ms)
         round->read_end_ms = paxos->now_ms + READING_MS_MAX;
+
+    /* The other proposer may have died, so the wait is limited. This round then preempts the other, and writes back
+     * the newest value. */
     if (paxos->now_ms >= round->stuck_ms + READ_STUCK_MS || paxos->now_ms >= round->read_end_ms)
         prepare(paxos, round);
     else
@@ -346,16 +353,23 @@ static int record_value(struct paxos *paxos, struct paxos_round *round, const st
 
 void paxos_proposer_handle_reply(struct paxos *paxos, const struct paxos_message *reply)
 {
+    /* A register may have two rounds, one for gets and one for swaps. The tag tells them apart. */
     struct paxos_round *round = find_round(paxos, reply->name, true);
     if (!round || reply->tag != round->poll.tag)
         round = find_round(paxos, reply->name, false);
+
+    /* Even a late reply shows a ballot that the next round must exceed. */
     if (reply->ballot.counter > paxos->ballot.counter)
         paxos->ballot.counter = reply->ballot.counter;
     if (!round || round->phase == IDLE || reply->tag != round->poll.tag)
         return;
+
+    /* A grant must not count without its value, or the round could overwrite a chosen value. If memory is short, the
+     * reply is treated as lost. */
     bool brings_value = round->phase != ACCEPTING && paxos_poll_is_grant(paxos, &round->poll, reply);
     if (brings_value && record_value(paxos, round, reply) < 0)
         return;
+
     if (paxos_ballot_compare(reply->ballot, round->promised) > 0)
         round->promised = reply->ballot;
     paxos_poll_count(paxos, &round->poll, reply);
@@ -368,4 +382,46 @@ void paxos_proposer_close(struct paxos *paxos)
     for (struct paxos_round *round; (round = TAILQ_FIRST(&paxos->rounds)); round_free(paxos, round))
         while (!TAILQ_EMPTY(&round->calls))
             end_call(paxos, round, TAILQ_FIRST(&round->calls), -ECANCELED, "this sentinel is shutting down");
+}
+
+/* --- invariants --- */
+
+static void check_round(const struct paxos *paxos, const struct paxos_round *round)
+{
+    /* A round serves the first call in its queue. */
+    CHECK(round->phase == IDLE || !TAILQ_EMPTY(&round->calls));
+
+    /* A read returns a value that a majority holds, so only members that have granted this poll may count. */
+    if (round->phase == READING || round->phase == PREPARING)
+        CHECK((round->holders & ~round->poll.granted) == 0);
+
+    if (round->phase == PREPARING || round->phase == ACCEPTING) {
+        /* No other round may get this ballot: it has this process's `run`, and the counter has reached it. */
+        CHECK(round->ballot.run == paxos->ballot.run && round->ballot.counter <= paxos->ballot.counter);
+
+        /* An acceptor that has promised this ballot can only have accepted lower ones. */
+        CHECK(paxos_ballot_compare(round->newest, round->ballot) < 0);
+    }
+}
+
+void paxos_proposer_check_rounds(const struct paxos *paxos)
+{
+    const struct paxos_round *round;
+    const struct paxos_call *call;
+    unsigned call_count = 0;
+
+    TAILQ_FOREACH(round, &paxos->rounds, list) {
+        check_round(paxos, round);
+
+        /* `succeed` relies on this order to complete only the gets that are older than the round. */
+        uint64_t serial = 0;
+        TAILQ_FOREACH(call, &round->calls, list) {
+            CHECK(call->serial > serial && (call->kind == PAXOS_GET) == round->has_gets);
+            serial = call->serial;
+            call_count++;
+        }
+    }
+
+    /* A count that is too high would eventually reject all calls. */
+    CHECK(call_count == paxos->call_count);
 }

@@ -125,9 +125,10 @@ static int find_member_at_candidate(const struct paxos_reconfig *reconfig, const
     return paxos_address_find(&members->list, reconfig->address);
 }
 
+/* Plans one step toward a list that has the candidate at its address. Leaves `next` unchanged if it already has. */
 static int plan_addition(const struct paxos_reconfig *reconfig, struct paxos_members *next, struct errmsg *errmsg)
 {
-    int index = find_member_at_candidate(reconfig, next);
+    /* Members are listed by acceptor id, which only the candidate's reply reveals. */
     if (reconfig->candidate_is_foreign)
         return errmsg_set(errmsg, -EINVAL,
                           "%s belongs to other registers: stop it, empty its directory, list these sentinels in its "
@@ -139,18 +140,27 @@ static int plan_addition(const struct paxos_reconfig *reconfig, struct paxos_mem
     if (!reconfig->candidate)
         return errmsg_set(errmsg, -ETIMEDOUT, "no sentinel replies at %s: start it first, with the same password",
                           reconfig->address);
-    if (index < 0 && next->list.count == SENTINELS_MAX && paxos_members_find(next, reconfig->candidate) < 0)
-        return errmsg_set(errmsg, -ENOSPC, "there are %d sentinels, which is the limit: remove one first",
-                          SENTINELS_MAX);
-    if (index < 0)
+
+    /* No member has this address. A member that has moved there keeps its entry, and so needs no free one. */
+    int index = find_member_at_candidate(reconfig, next);
+    if (index < 0) {
+        if (next->list.count == SENTINELS_MAX && paxos_members_find(next, reconfig->candidate) < 0)
+            return errmsg_set(errmsg, -ENOSPC, "there are %d sentinels, which is the limit: remove one first",
+                              SENTINELS_MAX);
         paxos_members_put(next, reconfig->candidate, reconfig->address);
-    else if (next->ids[index] != reconfig->candidate && next->list.count > 1)
-        paxos_members_drop(next, (unsigned)index);
-    else if (next->ids[index] != reconfig->candidate)
+        return 0;
+    }
+    if (next->ids[index] == reconfig->candidate)
+        return 0;
+
+    /* The address is listed with another id, as after the loss of a disk. Consecutive lists may differ in only one
+     * member, so this step removes that id, and the next adds the candidate. */
+    if (next->list.count <= 1)
         return errmsg_set(
             errmsg, -EINVAL,
             "%s is the last member, and another sentinel replies there: first add the member at its new address",
             reconfig->address);
+    paxos_members_drop(next, (unsigned)index);
     return 0;
 }
 
@@ -216,32 +226,42 @@ static bool awaits_members(struct paxos *paxos)
     return false;
 }
 
+/* Plans the next step from the replies so far. Then starts that step, fails, or keeps probing. */
 static void probe(struct paxos *paxos)
 {
     struct paxos_reconfig *reconfig = paxos->reconfig;
     struct paxos_message hello = {.kind = PAXOS_HELLO, .tag = reconfig->poll.tag};
     struct errmsg errmsg;
-    bool awaits_candidate = reconfig->is_add && !reconfig->candidate && !reconfig->candidate_is_foreign;
-    bool is_complete = paxos->members->registers_id && !awaits_candidate &&
-                       reconfig->poll.granted == (1u << paxos->members->list.count) - 1;
+
     int rc = plan(paxos, &reconfig->next, &errmsg);
     if (rc == 0 && awaits_members(paxos)) {
         paxos_poll_send(paxos, &reconfig->poll, &hello);
-    } else if (rc == 0) {
+        return;
+    }
+    if (rc == 0) {
         /* Notify the removed sentinel, because members ping only each other. */
         if (!reconfig->is_add && reconfig->address[0] && reconfig->has_planned_step)
             paxos_send(paxos, reconfig->address, 0, &hello);
         reconfig->has_planned_step |= reconfig->next.version != paxos->members->version;
         reconfig->names.len = 0;
         enter(paxos, RECONFIG_COLLECTING);
-    } else if (is_complete ||
-               paxos_is_due(paxos, reconfig->progress_ms + (reconfig->has_planned_step ? STALL_MS : PROBE_MS))) {
-        end(paxos, rc, errmsg.text);
-    } else {
-        if (awaits_candidate && paxos->now_ms >= reconfig->poll.repeat_ms)
-            paxos_send(paxos, reconfig->address, 0, &hello);
-        paxos_poll_send(paxos, &reconfig->poll, &hello);
+        return;
     }
+
+    /* A later reply may still make the plan succeed, so the error is final only after all replies or a timeout. */
+    bool awaits_candidate = reconfig->is_add && !reconfig->candidate && !reconfig->candidate_is_foreign;
+    bool has_all_replies = paxos->members->registers_id && !awaits_candidate &&
+                           reconfig->poll.granted == (1u << paxos->members->list.count) - 1;
+    int64_t timeout_ms = reconfig->has_planned_step ? STALL_MS : PROBE_MS;
+    if (has_all_replies || paxos_is_due(paxos, reconfig->progress_ms + timeout_ms)) {
+        end(paxos, rc, errmsg.text);
+        return;
+    }
+
+    /* The poll reaches only the members, so the candidate is pinged separately, at the same interval. */
+    if (awaits_candidate && paxos->now_ms >= reconfig->poll.repeat_ms)
+        paxos_send(paxos, reconfig->address, 0, &hello);
+    paxos_poll_send(paxos, &reconfig->poll, &hello);
 }
 
 static void collect(struct paxos *paxos)
@@ -309,12 +329,17 @@ static void swap(struct paxos *paxos)
 void paxos_reconfig_tick(struct paxos *paxos)
 {
     struct paxos_reconfig *reconfig = paxos->reconfig;
+    /* A pending call has its own timeout, and its callback needs `reconfig`. */
     if (!reconfig || reconfig->is_calling)
         return;
+
+    /* A plan and its rewrite are valid for one list only, so every new list restarts the probing. */
     if (reconfig->stage == RECONFIG_NEW)
         reconfig->end_ms = paxos->now_ms + RECONFIG_MS;
     if (reconfig->stage == RECONFIG_NEW || reconfig->poll.version != paxos->members->version)
         enter(paxos, RECONFIG_PROBING);
+
+    /* PROBING precedes the test for a stall, because `probe` has its own timeout, with a more specific error. */
     if (!reconfig->address[0] && reconfig->stage == RECONFIG_PROBING &&
         sentinel_list_equal(paxos_routes(paxos), &paxos->members->list))
         end(paxos, 0, "no member has moved");
@@ -372,17 +397,29 @@ void paxos_reconfig_handle_reply(struct paxos *paxos, const struct paxos_message
     struct paxos_reconfig *reconfig = paxos->reconfig;
     if (!reconfig || reconfig->stage == RECONFIG_NEW || reply->tag != reconfig->poll.tag)
         return;
-    if (reply->kind == PAXOS_HELLO && reconfig->is_add && strcmp(reply->address, reconfig->address) == 0) {
+
+    /* The candidate's id is not known in advance, so its reply is recognized by the address that it repeats. A sole
+     * member's internal reply repeats its listed address even after a move, which no other member would correct. */
+    bool is_unconfirmed = paxos->members->list.count == 1 && paxos_is_internal_reply(paxos, reply);
+    bool is_from_candidate = strcmp(reply->address, reconfig->address) == 0 && !is_unconfirmed;
+    if (reply->kind == PAXOS_HELLO && reconfig->is_add && is_from_candidate) {
         reconfig->candidate_is_foreign = reply->result == PAXOS_FOREIGN;
         reconfig->candidate = reconfig->candidate_is_foreign ? 0 : reply->acceptor;
     }
+
+    /* Record which acceptor replies at each member's address, for find_member_at_candidate. The indexes are those of
+     * the poll's list. */
     int index = paxos_members_find(paxos->members, reply->addressee);
     if (reply->kind == PAXOS_HELLO && index >= 0 && reconfig->poll.version == paxos->members->version)
         reconfig->responders[index] = reply->acceptor;
+
+    /* A grant must not count without its names, or a register could miss the rewrite. The request will be repeated. */
     bool brings_names = reconfig->stage == RECONFIG_COLLECTING && paxos_poll_is_grant(paxos, &reconfig->poll, reply);
     if (brings_names && merge_names(&reconfig->names, reply->value.bytes) < 0)
         return;
     paxos_poll_count(paxos, &reconfig->poll, reply);
+
+    /* A majority that is still saving has not stalled. */
     if (reply->is_saving && paxos_poll_awaits_disks(paxos, &reconfig->poll))
         reconfig->progress_ms = paxos->now_ms;
     paxos_wake(paxos);

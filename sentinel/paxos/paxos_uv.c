@@ -83,6 +83,7 @@ static bool is_node_datadir(int dir_fd)
     return faccessat(dir_fd, "LOCK", F_OK, 0) == 0 && faccessat(dir_fd, "acceptor", F_OK, 0) < 0;
 }
 
+/* Creates the directory if it is missing, locks it, and sets driver->disk. */
 static int open_directory(struct paxos_uv *driver, const char *path, struct errmsg *errmsg)
 {
     int rc = paxos_uv_make_directory(path);
@@ -91,10 +92,13 @@ static int open_directory(struct paxos_uv *driver, const char *path, struct errm
     if (rc == 0 && is_node_datadir(driver->lock_fd))
         return errmsg_set(errmsg, -EEXIST, "'%s' is the data directory of a node: give the sentinel a `dir` of its own",
                           path);
+
+    /* Two processes on one directory would vote under the same acceptor id, each unaware of the other's promises. */
     if (rc == 0 && flock(driver->lock_fd, LOCK_EX | LOCK_NB) < 0)
         rc = errno == EWOULDBLOCK ? -EBUSY : -errno;
     if (rc == 0)
         rc = disk_system(path, &driver->disk);
+
     if (rc == -EBUSY)
         errmsg_set(errmsg, rc, "the directory '%s' is in use by another sentinel: give each its own `dir`", path);
     else if (rc < 0)
@@ -126,16 +130,24 @@ static void on_idle(uv_idle_t *idle)
 static void handle_reply(struct paxos_uv *driver, const char *address, const struct kv_reply *reply)
 {
     int rc = reply->error;
-    if (driver->closing || rc == -ETIMEDOUT || rc == -ECONNREFUSED || rc == -ECONNRESET || rc == -ECANCELED)
+    bool is_lost = rc == -ETIMEDOUT || rc == -ECONNREFUSED || rc == -ECONNRESET || rc == -ECANCELED;
+    if (driver->closing || is_lost)
         return;
+
     if (rc == 0)
         rc = kv_reply_bytes(reply).len ? paxos_deliver(driver->paxos, kv_reply_bytes(reply)) : -EPROTO;
     if (rc == 0)
         return;
+
+    /* An address that was only a guess at a moved member's location may lead to any server, and deserves no warning. */
     const char *reason = reply->error && reply->text[0] ? reply->text : error_text(rc);
     if (strncmp(reason, "acceptor: ", 10) == 0) /* the operation name does not help the operator */
         reason += 10;
-    if (!paxos_report_rejection(driver->paxos, address, reason) || uv_now(driver->peers.loop) < driver->next_warning_ms)
+    if (!paxos_report_rejection(driver->paxos, address, reason))
+        return;
+
+    /* The core repeats its requests several times a second. */
+    if (uv_now(driver->peers.loop) < driver->next_warning_ms)
         return;
     driver->next_warning_ms = uv_now(driver->peers.loop) + WARNING_INTERVAL_MS;
     if (rc == KV_TLS)

@@ -1,4 +1,8 @@
-"""Counts the requests that mounts send while other clients write, with the default options and with lazydirtimes."""
+"""Counts the requests that mounts send while other clients write, with the default options and with lazydirtimes.
+
+The counts include acknowledgements. Beside a writer with a fixed rate, they rise on a loaded machine, which does fewer
+operations between two changes.
+"""
 import argparse
 import contextlib
 import functools

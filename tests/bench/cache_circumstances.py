@@ -1,4 +1,8 @@
-"""The columns of the part circumstances: what happens on a shared cache while a job runs."""
+"""The columns of the part circumstances: what happens on a shared cache while a job runs.
+
+COLUMNS, at the end, names the classes of each column. A pass is the cold or the warm run of all jobs. A column fails if
+its event does not occur.
+"""
 import contextlib
 import json
 import os
@@ -17,6 +21,18 @@ from replicas import wait_until
 from workloads import MIB
 
 POLL_S = 0.02
+
+
+def await_reply(path: str | Path) -> None:
+    """Waits until the server replies through this mount. statfs(2) is never cached, but fails after a second."""
+    def has_replied() -> bool:
+        try:
+            os.statvfs(path)
+        except TimeoutError:
+            return False
+        return True
+
+    wait_until(has_replied, f"the server does not reply through {path}", POLL_S)
 
 
 @contextlib.contextmanager
@@ -265,7 +281,7 @@ class Transfer(Circumstance):
                 process.terminate()
             statuses = {process.wait() for process in processes}
         require(statuses <= {0, -signal.SIGTERM}, "a transfer has failed")
-        os.statvfs(mount.cache)  # follows the remaining data, which must not reach the next job
+        await_reply(mount.cache)  # follows the remaining data, which must not reach the next job
 
 
 class Upload(Transfer):
@@ -331,7 +347,7 @@ class Failover(Circumstance):
         store.connect_to_primary()
         require(store.primary != old_primary, "the primary has not changed")
         for mount in self.bed.mounts.values():
-            os.statvfs(mount.path)  # waits until the mount has reconnected
+            await_reply(mount.path)  # waits until the mount has reconnected
 
 
 class Restart(Circumstance):

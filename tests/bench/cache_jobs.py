@@ -6,6 +6,20 @@ A job is a shell command that the ordinary user runs in an empty local directory
     $INPUT    a local copy of that input
     $PASS     cold or warm
     $HOST     a name that differs between two hosts that run the job at the same time
+
+Each job runs twice on a new mount: cold, and then warm. It must print and write the same as on a local file system.
+
+    tar, symlinks        reads a tree of 500 small files; the same with 500 symlinks
+    grep                 searches 50 files of 130 KiB
+    cc                   compiles a file that includes 19 system headers
+    ccache               gets 12 hits from remote storage, and stores two results
+    venv                 starts Python from a virtual environment, and imports 120 modules
+    npm                  installs 20 packages from npm's cache
+    git                  runs `git status` in a tree of 500 files
+    sqlite, sqlite-wal   runs 20 queries, with a rollback journal or in WAL mode
+    rewrite              overwrites 60 small files in 12 directories
+    unpack               extracts an archive of 50 files
+    link                 writes a program that it links from 20 local objects
 """
 import base64
 import hashlib

@@ -3,6 +3,9 @@
     a mount for each job ── 2 ms, 400 Mbit/s ── three members with TLS
 
 Each job has its own mount, so its first run finds nothing cached, and one event in the store reaches all jobs.
+
+The cache is a directory with a limit, and also holds 20,000 files that no job uses. The mounts have lazydirtimes. The
+recipe's other option, writeback, has its own column.
 """
 import collections
 import contextlib

@@ -204,7 +204,7 @@ static void run(struct load *load, long total, bool is_fill)
 
 /* --- setup --- */
 
-static _Noreturn void usage(void)
+[[noreturn]] static void usage(void)
 {
     errx(2, "usage: cacheload [OPTION...] resp:PORT|memcached:PORT|files:DIRECTORY...; see tests/bench/cacheload.c");
 }

@@ -2,6 +2,26 @@
 
 cache_jobs.py has the rows, and cache_circumstances.py the columns. Each column of each build gets a new store
 (cache_testbed.py). A cell has a name such as "warm tar: acl", which --rows and the tables below match.
+
+    sudo make bench ON='circumstances --rows acl'                       # one column
+    sudo make bench ON='circumstances --rows "warm (tar|git)"'          # two rows
+    sudo make bench ON='circumstances --no-previous --rows "link: upl"' # two cells, of this build only
+
+The quiet cell of a selected row always runs. Use an idle machine, because other programs' CPU time adds delays. A
+kernel that reclaims idle pages, as with DAMON, makes warm jobs read again.
+
+The cell `131/87/7/42 | 127/67` has four figures of this build, and then those of the previous release. The last two
+figures appear only if there was a delay. Calls that overlap count as one (job_waits.py).
+
+    round trips   those of the relay that end while a call of the job waits. Pings do not count, nor do prefetches that
+                  the job does not wait for. Beside a transfer, each wait counts as one round trip.
+    requests      the mount's requests during the job, including those of a local du or ls, but no pings and reports.
+                  Beside an upload, no `write` counts, and beside a download no `read`.
+    waits         the job's calls that take more than 100 ms
+    delays        each full 25 ms of a call: 1 for a recall from the distant host, and 40 for a wait of a second
+
+A cell is slow if a figure exceeds a limit that follows from the quiet cell, the previous release or TARGETS. Slow cells
+are measured again, and the second result counts. The part fails if a slow figure has no row in REASONS.
 """
 import contextlib
 import os
@@ -47,14 +67,20 @@ class Reason(NamedTuple):
     text: str
 
 
-# docs/dev/benchmarks.md explains each reason.
 REASONS = [
+    # A lease belongs to one primary and one daemon.
     Reason(r"^warm .*: (failover|restart)", (ROUND_TRIPS, REQUESTS), "the mount has lost its leases, so it is cold"),
+    # du has used the size of each file, so the first write to each file must recall a lease.
     Reason(r"rewrite: distant-du", (DELAYS,), "the distant host has used each file's lease"),
+    # A job overtakes its prefetching more often. The previous release has fewer round trips only because each of them
+    # waits for the whole transfer: compare the delays.
     Reason(r": (upload|download)", (ROUND_TRIPS, REQUESTS), "prefetching shares the link with the transfer"),
+    # Eight downloads that start together also count as small files for their first 2 MiB.
     Reason(r"(grep|sqlite|sqlite-wal|link): download", (DELAYS,), "large reads share the link with the downloads"),
     Reason(r"cold git: download", (DELAYS,), "its prefetched listings share the link with the downloads"),
     Reason(r"^warm .*: combined", (ROUND_TRIPS,), "the full limit's probes recall the leases, so the job is partly cold"),
+    # The requests include those of the local du, and those that follow the probes. The delays vary severalfold between
+    # runs on two cores.
     Reason(r": combined", (REQUESTS, DELAYS), "the job shares the mount, the link and the CPUs with other programs"),
 ]
 

@@ -1,22 +1,40 @@
 """How long small requests wait while bulk writers outrun the disks of three members.
 
 Each row gets new stores, which run one after the other. A store is prepared on fast disks, which then become slow. The
-members' logs of the last run are kept in LOGS.
+members' logs of the last run are kept in build/bench-logs/disks.
+
+    sudo make bench ON="disks --rows 'full cache: kvfs'"                # one row, without Valkey
+    sudo make bench ON="mixed-disks --rows 'full cache: new old new'"
+
+--rows matches the title of a row in ROWS, followed by a colon and the store. --scale multiplies the times. In
+mixed-disks, a store's name lists the releases of its members, with the first primary first. The mount is always of this
+build.
+
+The part needs /dev/fuse and loop devices, and one row needs a cgroup with a memory limit. It names what is missing, and
+skips those rows.
+
+- Stores: kvfs uses allkeys-lru. Valkey has an AOF with `appendfsync everysec`, or `always` for synced writes, and the
+  sentinels of disturbances.py. A memory limit is 1.5 times maxmemory plus 24 MiB, which includes the page cache.
+- Disks: each member has ext4 on its own loop device (slowdisk.c). A flush takes 2 ms.
+- Bulk writers write new files of 8 MiB through a mount, or values of 1 MiB to Valkey. Each file that gets an error
+  counts as one failed write.
+- Small requests: a latency counts from the time at which the request was due, and includes retries. Both systems get
+  the same Redis client, which polls the members' roles to follow a failover.
+- Disk space is the peak of the fullest disk.
 """
 import contextlib
 import functools
 import os
 import re
 import shutil
-import tempfile
 import time
 from argparse import Namespace
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import NamedTuple, Optional
 
 import harness
 import slow_disk
+from cgroup import can_limit_memory, memory_cgroup
 from disk_loads import BulkWriter, Load, PrimaryTracker, Probe, WriteFile, files_in, values_in
 from disturbances import MIXES, NewStore, deployed, kvfs
 from harness import Runner, progress
@@ -79,7 +97,7 @@ class Row(NamedTuple):
 
 ROWS = (
     Row("a full cache", seconds=30, bulk_bar_mb_per_s=30),
-    Row("a growing store", seconds=8, maxmemory_mib=512, is_full=False),
+    Row("a growing store", seconds=8, maxmemory_mib=512, is_full=False),  # kvfs takes no snapshot
     Row("a writeback mount", mount_options="lazydirtimes,writeback"),
     Row("a replica catches up", event=restart_replica),
     Row("a memory limit and TLS at 125 MB/s", disk_mb_per_s=125, has_tls=True, has_memory_limit=True,
@@ -87,32 +105,8 @@ ROWS = (
     Row("synced writes", seconds=30, is_synced=True, mount_options="lazydirtimes,writeback"),
     Row("a hung primary", seconds=HANG_S + 2, event=hang_primary, is_full=False, has_bulk_writers=False,
         pause_bar_ms=1000),
-    Row("disks with ample space", seconds=30, disk_factor=40),
+    Row("disks with ample space", seconds=30, disk_factor=40),  # a lack of space does not limit the peak
 )
-
-
-# --- memory limits ---
-
-@contextlib.contextmanager
-def memory_cgroup(limit_bytes: int) -> Iterator[Path]:
-    """Yields a new cgroup of version 1 or 2. Its processes must end within the block."""
-    parent, limit_file = "/sys/fs/cgroup", "memory.max"
-    if own := re.search(r"^\d+:memory:(.*)", Path("/proc/self/cgroup").read_text("utf-8"), re.MULTILINE):
-        parent, limit_file = f"/sys/fs/cgroup/memory{own[1]}", "memory.limit_in_bytes"
-
-    group = Path(tempfile.mkdtemp(prefix="kvfs-bench.", dir=parent))
-    try:
-        (group / limit_file).write_text(str(limit_bytes), "ascii")
-        yield group
-    finally:
-        wait_until(lambda: not (group / "cgroup.procs").read_text("ascii"), f"the cgroup {group} still has processes")
-        group.rmdir()
-
-
-def can_limit_memory() -> bool:
-    with contextlib.suppress(OSError), memory_cgroup(MIB):
-        return True
-    return False
 
 
 # --- measuring ---

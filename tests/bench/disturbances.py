@@ -3,6 +3,18 @@
 Each event gets new stores, which run in parallel. One writer for each store creates a key every WRITE_PAUSE_S. After an
 error or a timeout it repeats the write with the help of the next member. When the event is over, all members return,
 and every acknowledged key is read back. The members' logs of the last run are kept in LOGS.
+
+EVENTS lists the events. Those with MANY_KEYS have 40,000 keys in etcd. etcd and Valkey come from PATH; the part names
+one that is missing, and skips it.
+
+- Settings: all connections use TLS. kvfs and etcd have their default timeouts. Valkey has an AOF, three sentinels, a
+  down-after-milliseconds of 1 s and a failover-timeout of 2 s.
+- Writer: its timeout is 1 s. kvfs and Valkey get the same Redis client, which queries a member's sentinel for the
+  primary; etcd gets requests through its JSON gateway. A mount needs no such timeout, so its pauses can be shorter.
+- Faults: a crash is SIGKILL for a member's processes. A lost host also passes no packets. etcd has no setting that
+  corresponds to `priority`.
+- Delay: relay.c delays the packets between the members, but not those of the writer.
+- Elections are the growth of the epoch or term, so they include attempts that failed.
 """
 import contextlib
 import functools

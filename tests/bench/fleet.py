@@ -1,6 +1,9 @@
 """Measures what many hosts cost one node: their leases, their downloads, and their slow links.
 
 The hosts are simulated at the protocol. They send what a mount sends, but have no kernel and no cache.
+
+The rows at 50 a second include the node's timers, and its in-use queries to all mounts. The node has a `lease` of 10
+minutes. With the default, 10,000 mounts get the queries about deleted files twice as often.
 """
 import contextlib
 import multiprocessing

@@ -117,7 +117,7 @@ class Runner:
         if not os.path.exists(output):
             libraries = subprocess.run(["pkg-config", "--cflags", "--libs", "fuse3", "openssl"], check=True, text=True,
                                        stdout=subprocess.PIPE).stdout.split()
-            subprocess.run(["cc", "-O2", "-std=gnu11", *flags, source, "-o", output, "-Wl,--as-needed", *libraries],
+            subprocess.run(["cc", "-O2", *flags, source, "-o", output, "-Wl,--as-needed", *libraries],
                            check=True)
         return output
 

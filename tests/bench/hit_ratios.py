@@ -1,5 +1,19 @@
 """Hit ratios of a directory's limit against those of maxmemory, from hitratio.c, and those of mixed caches against an
-exact LRU, from mixedhits.c. Both run this checkout's store in their own process, so KV_BIN has no effect."""
+exact LRU, from mixedhits.c. Both run this checkout's store in their own process, so KV_BIN has no effect.
+
+The clock is virtual, so other programs do not affect the results. To compare two commits, run this in each:
+
+    make build/tests/bench/hitratio && build/tests/bench/hitratio 'ccache|sessions'
+
+The first table compares a limit with a maxmemory that holds as many files, under LRU and LFU. Each load reads files of
+4,000 bytes, and writes those that it misses. tests/support/cache_load.h lists the loads. A cache fills in an hour or
+in 5 s, because birth times affect what is an entry. In a row marked `cached`, the store sees a repeated read only after
+it has recalled the file's lease. A small limit has ten times as many idle keys beside it.
+
+The second table has a tool with single files, beside twelve ccache directories, three flat caches of hashes, or
+packages and git repositories. Each mix is filled in a day, copied in, or taken over by a replica, with and without a
+periodic du.
+"""
 from argparse import Namespace
 
 import harness

@@ -5,6 +5,8 @@ that the client has not cached it, and the result is checked there, so that it m
 
 kvfs has the tutorial's setup: root mounts three members with TLS. An ordinary user runs all jobs.
 """
+import contextlib
+import itertools
 import os
 import random
 import subprocess
@@ -13,6 +15,7 @@ from argparse import Namespace
 from collections.abc import Callable
 from typing import NamedTuple, Optional
 
+from durable import Disk
 from filesystems import KvfsMembers, MooseFs, Sshfs, has_mount_option
 from harness import Runner, progress
 from network import DelayedLink
@@ -20,7 +23,7 @@ from report import Report
 
 ROUND_TRIP_US = 1000
 KVFS, WRITEBACK = "kvfs", "kvfs -o writeback"
-PEERS = ("sshfs", "MooseFS")
+PEERS, LOCAL = ("sshfs", "MooseFS"), "a local disk"
 COUNTED_FILES, TIMED_FILES, FILES_PER_DIRECTORY, FILE_BYTES_MAX = 500, 100, 25, 4096
 COMPILED_FILES = 8
 STATS, WRITES, WRITE_BYTES = 1000, 500, 4096
@@ -248,9 +251,10 @@ def time_jobs(runner: Runner, bed: Testbed, files: int, rounds: int) -> dict[str
     titles = {"tar x": jobs.tar, "git clone": jobs.clone, "grep -r": jobs.grep,
               f"ccache build, {COMPILED_FILES} hits": jobs.ccache}
     took_s: dict[str, dict[str, list[float]]] = {title: {} for title in titles}
-    for number in range(rounds):
-        for title, job in titles.items():
-            for name, top in bed.places.items():
+    with contextlib.closing(Disk()) as disk:
+        places = {**bed.places, LOCAL: Place(LOCAL, disk.top, disk.top)}
+        for number, (title, job) in itertools.product(range(rounds), titles.items()):
+            for name, top in places.items():
                 progress(f"network: {title}, {name}")
                 place = top.mkdir(f"{name.split()[-1]}.{job.__name__}.{number}")
                 took_s[title].setdefault(name, []).append(job(place))
@@ -263,7 +267,7 @@ def network(runner: Runner, options: Namespace, report: Report) -> None:
     bed = Testbed(runner)
     for title, took_s in runner.as_user(lambda: time_jobs(runner, bed, files, options.rounds)).items():
         for name in (name for name in bed.places if name not in PEERS):
-            for peer in PEERS:
+            for peer in *PEERS, LOCAL:
                 report.add(f"{title}: {name} / {peer}", took_s[name], took_s[peer], None, digits=3)
     report.beside("measured round trip of the link, ms", bed.link.measure_ms(), None, None, digits=3)
     report.table(f"Programs on a tree of {files} files, across a link with a round trip of "

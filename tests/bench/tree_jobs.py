@@ -2,6 +2,16 @@
 
 A job is a shell command that the ordinary user runs in an empty local directory. $TESTED is a directory on the file
 system under test, where another host has put the job's input. $PACKAGES is a local tree of packages.
+
+The tree imitates node_modules. It has 1,000 generated files with 2.5 MiB, in 80 packages and 273 directories. pandas
+and its dependencies are copied from Debian's packages.
+
+Each job first runs on a local file system. On the mount, it must print the same output, and produce the same names,
+contents, modes and owners. A copy must also preserve the same mtimes. What a job writes to the store is read through a
+second mount.
+
+Guards are jobs that use little of a tree, and so show what prefetching wastes. They read 60 of 6,000 objects of a build
+cache, one file, or the package.json of 40 packages, or they run find.
 """
 import hashlib
 import json

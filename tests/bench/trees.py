@@ -2,6 +2,13 @@
 
 Each job gets a new store of three members with TLS. Root mounts it again for each round, so that nothing is cached, and
 an ordinary user runs the job. The input is imported on the servers' host, and what a job has written is checked there.
+
+The relay adds a round trip of 2 ms between the mount and the members, and none among the members.
+
+    round trips   counted by the relay. They include heartbeats, and prefetches that no program waits for, so a slow
+                  machine counts more.
+    requests      those that the primary receives, without pings
+    MiB           the IP packets in both directions
 """
 import contextlib
 import re

@@ -237,7 +237,7 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     start_node c
     wait_until kv_exits 1 "empty store replies at $(address_of c).*replica-of" -s "$SENTINEL_STORE" sentinel check
     for name in s2 s3; do kill_node $name; done
-    wait_until kv_exits 1 "1 sentinel monitors .*no failover is possible now" -s "$SENTINEL_STORE" sentinel check
+    wait_until kv_exits 1 "1 sentinel monitors .*no failover is possible now" -s "$SENTINEL_STORE" --json sentinel check
 }
 
 @test "release frees a shard only after its sentinels are gone" {

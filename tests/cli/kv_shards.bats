@@ -94,6 +94,24 @@ info_and_admin() {
     info_and_admin
 }
 
+@test "load copies a file to an overlong key on another shard, instead of linking it" {
+    local first second name deep
+    start_two
+    start_node single
+    { read -r first && read -r second; } < <(printf '%s\n' "$ONE" "$TWO" | LC_ALL=C sort)
+    name=$(printf 'n%.0s' {1..250})
+    deep=$(for _ in {1..17}; do printf '%s/' "$name"; done)
+    on single set "$first/file" value
+    on single mkdir -p "part/$deep" "$second/$deep"
+    on single ln "$first/file" "part/${deep}link"
+    on single mv part "$second/${deep}part"
+    on single dump -q "$T/dump"
+
+    exits 0 'copied instead of hard-linked' kv load -q "$T/dump"
+    kv mv "$second/${deep}part" "$second/part"
+    is value kv get "$second/part/${deep}link"
+}
+
 @test "kv's commands work on independent nodes" {
     start_ring
     several_keys

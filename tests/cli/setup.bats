@@ -50,7 +50,7 @@ verifies() { identity "$1" | openssl verify -x509_strict -CAfile kvfs-setup/ca.p
 @test "add keeps the certificates, and renew replaces only them" {
     kv setup init --days 1 a,b,c
     identity a >old.pem
-    exits 0 'are destroyed, run .kv setup remove --force. before' kv setup add d
+    exits 0 'are destroyed, first run .kv setup remove --force' kv setup add d
     exits 0 'kept kvfs-setup/d.server' kv setup add d
     verifies d -verify_hostname d
     is a,b,c,d jq -r .servers kvfs-setup/a.server
@@ -311,4 +311,52 @@ passwords_are() { is "$2 $3" jq -r '"\(.password) \(.second_password)"' "$1"; }
     exits 2 'only with --redis' kv setup client --no-start mnt
     exits 4 'use --dir.*init --from' kv setup renew
     [ ! -e kvfs-setup ]
+}
+
+@test "init accepts a bucket only for a cache with one shard" {
+    local bucket=(--bucket /srv/kvfs/ --max-size 10gb)
+    exits 2 'add --cache' kv setup init "${bucket[@]}" a
+    exits 2 'cannot share' kv setup init --cache 1gb --bucket /var/lib/kvfs/bucket --max-size 10gb a,b,c
+    exits 2 'must exceed --cache 20gb' kv setup init --cache 20gb "${bucket[@]}" a
+    exits 2 'needs a limit' kv setup init --cache 1gb --bucket /srv/kvfs a
+    exits 2 'needs --bucket' kv setup init --cache 1gb --max-size 10gb a
+    for path in srv / '/srv/a b' /srv/../etc; do
+        exits 2 'must be an absolute path' kv setup init --cache 1gb --bucket "$path" --max-size 10gb a
+    done
+    exits 2 'sandbox hides' kv setup init --cache 1gb --bucket /home/kvfs --max-size 10gb a
+    [ ! -e kvfs-setup ]
+
+    kv setup init --cache 1gb a
+    kv setup init --cache 1gb "${bucket[@]}" a
+    exits 4 'kv config set --save maxmemory 2gb' kv setup init --cache 2gb "${bucket[@]}" a
+    is '/srv/kvfs 10gb' jq -r '.bucket + " " + .max_size' kvfs-setup/a.server
+    kv setup add b
+    exits 4 'only one shard' kv setup add --shard c,d
+    exits 0 'no longer has the bucket' kv setup init --cache 1gb a,b
+    kv setup add --shard c,d
+    exits 4 'only one shard' kv setup init --cache 1gb "${bucket[@]}" a,b
+}
+
+@test "init gives the key for S3 only to the servers, and rejects an unsuitable one" {
+    local init=(kv setup init 'a,b,c' --cache 1gb --max-size 1tb) s3=(--bucket s3://b/p/ --s3-credentials key)
+    exits 2 'needs --s3-endpoint' "${init[@]}" "${s3[@]}"
+    s3+=(--s3-endpoint 'http://[::1]:9000')
+    exits 2 'needs a key' "${init[@]}" --bucket s3://b/p --s3-endpoint http://localhost
+    exits 2 'needs --bucket s3://' "${init[@]}" --bucket /srv/kvfs --s3-region r
+    exits 2 'bucket is invalid' "${init[@]}" "${s3[@]}" --bucket 's3://b/"'
+    exits 2 'endpoint is invalid' "${init[@]}" "${s3[@]}" --s3-endpoint https://user:secret@localhost
+    exits 2 'endpoint takes https://HOST' "${init[@]}" "${s3[@]}" --s3-endpoint http://127.0.0.1:99999
+    exits 4 'cannot read key' "${init[@]}" "${s3[@]}"
+    echo id:secret >key
+    exits 4 'key needs the lines' "${init[@]}" "${s3[@]}"
+    printf '%s\n' '[default]' aws_access_key_id=id aws_secret_access_key=hush >key
+    exits 4 'no certificate' "${init[@]}" "${s3[@]}" --s3-ca-file key
+    exits 4 'a profile other than' "${init[@]}" "${s3[@]}" --s3-credentials <(cat key && echo '[admin]')
+    exits 4 'not UTF-8' "${init[@]}" "${s3[@]}" --s3-credentials <(cat key && printf '\xff')
+    [ ! -e kvfs-setup ]
+
+    kv setup init a,b,c
+    exits 0 'can evict any file' "${init[@]}" "${s3[@]}"
+    is 's3://b/p 1gb' jq -r '.bucket + " " + .cache' kvfs-setup/b.server
+    is "$(printf 'kvfs-setup/%s\n' {a,b,c}.server store.json)" grep -l hush kvfs-setup/*
 }

@@ -50,6 +50,7 @@ teardown() {
         kill "$pid" || true
         wait_until process_ended "$pid"
     done
+    [ ! -d "$T/s3" ] || stop_s3
     stop_network
     teardown_kvfs
 }

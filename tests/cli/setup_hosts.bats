@@ -5,6 +5,7 @@ load ../lib/common
 load ../lib/expect
 load ../lib/network
 load ../lib/redis
+load ../lib/s3
 load ../redis/counters
 load setup_hosts
 
@@ -199,7 +200,7 @@ install_expired_certificates() {
     line=$(grep kvfs a/fstab)
     for source in kvs://a/part kvs://removed,a; do
         echo "$source ${line#* }" >a/fstab
-        installs 4 'earlier choice' a client setup client '/run/a b'
+        installs 4 'earlier choice' a client setup client --public '/run/a b'
     done
     installs 0 'kept the mount' a client setup client --root-only /run/kv
     is 600 stat -c %a a/kvfs/password
@@ -211,8 +212,8 @@ install_expired_certificates() {
     installs 0 'changed the permissions of /etc/kvfs/password' a client setup client /run/kv
     echo 'kvs://a/part /run/part kvfs password-file=/etc/kvfs/password,uid=1000' >>a/fstab
     installs 0 'kept the mount' a client setup client /run/kv
-    installs 4 'earlier choice' a client setup client --root-only /run/kv
-    installs 4 'earlier choice' a client setup client '/run/a b'
+    installs 4 'earlier choice' a client setup client --group team /run/kv
+    installs 4 'earlier choice' a client setup client --root-only '/run/a b'
 }
 
 @test "a member gets its configuration back after a loss, or a reset to the package's default" {
@@ -298,7 +299,7 @@ install_expired_certificates() {
     installs 0 '^mounted' a client setup client --root-only /run/kv
     as_user x 2000 'kv mkdir dir; touch /run/kv/dir/key'
     for host in a x; do
-        installs 4 'for other users' $host client setup client /run/kv
+        installs 0 'kept the mount' $host client setup client /run/kv
         fails as_user $host 1000 'cat /etc/kvfs/password'
         fails as_user $host 1000 'touch /run/kv/key'
     done
@@ -456,4 +457,213 @@ find_primary() { primary=$(on-x kv cluster status --json | jq -r '.shards[0].pri
     is $'ca.pem\nclient.conf\nkvcored.conf\npassword' ls a/kvfs
     cmp a/kvfs/kvcored.conf "$KV_TOP/scripts/kvcored.conf"
     grep /run/kv a/fstab
+}
+
+@test "a member's settings are read and updated in any spelling" {
+    local spelling
+    kv setup init a,b
+    start_host a
+    printf '\tlisten=127.0.0.1:7400 // local\r\ndir=/var/lib/kvfs\r\n' >a/kvfs/kvcored.conf
+    installs 0 'wrote /etc/kvfs/kvcored.conf.orig' a a.server setup server --no-start
+    grep -v ^members a/kvfs/kvcored.conf >others
+    kv setup add c
+    for spelling in '\tmembers = "a,b"' "members='a, b' # two\r" 'members = {\n  a,\n  b,\n}' 'members = a\nmembers += b' \
+        'members = "x,y"\nmembers = a,b\n/*\nmembers = "x,z"\n*/'; do
+        { cat others && printf '%b\n' "$spelling"; } >a/kvfs/kvcored.conf
+        installs 0 'wrote /etc/kvfs/kvcored.conf$' a a.server setup server --no-start
+        is 1 grep -c 'members = "a,b,c"' a/kvfs/kvcored.conf
+    done
+
+    # This host has no node that could grow.
+    { cat others && printf 'members = "a,b"\nmembers = none\n'; } >a/kvfs/kvcored.conf
+    installs 4 'have not formed a replicated store' a a.server setup server --no-start
+}
+
+@test "a reset reads settings in any spelling" {
+    kv setup init a
+    start_host a
+    installs 0 wrote a a.server setup server --no-start
+    sed -i 's,^dir = .*,  dir=/var/lib/kvfs,' a/kvfs/kvcored.conf
+    on-a sh -c 'mkdir /var/lib/kvfs; touch /var/lib/kvfs/node.conf'
+    echo '// password-file = /etc/kvfs/password' >a/kvfs/kvproxy.conf
+    on-a kv setup reset --delete-data
+    is '' on-a ls /var/lib/kvfs
+    [ ! -e a/kvfs/password ]
+}
+
+@test "a server checks the disk of its bucket, and a reset deletes only the objects" {
+    local drop_in=a/systemd/system/kvcored.service.d/kv-setup-bucket.conf store=/run/disk/cache/kvfs-0123456789abcdef
+    local install=(a a.server setup server --no-start)
+    kv setup init --cache 16mb --bucket /run/disk/cache --max-size 100mb a
+    start_host a
+    on-a chmod 755 /run
+    on-a mkdir /run/disk
+    echo 'none /run/disk tmpfs size=50m' >a/fstab
+    installs 4 'is not mounted' "${install[@]}"
+    on-a mount /run/disk
+    installs 4 'other than root can write to /run/disk,' "${install[@]}"
+    on-a install -d -m 755 -o 1000 /run/disk
+    installs 4 'other than root can write to /run/disk,' "${install[@]}"
+    on-a chown 0 /run/disk
+    installs 4 'less than --max-size 100mb' "${install[@]}"
+    on-a mount -o remount,size=200m /run/disk
+    on-a mkdir -p $store
+    installs 4 'a directory of its own' "${install[@]}"
+    [ ! -e a/kvfs/password ]
+
+    on-a rm -r /run/disk/cache
+    installs 0 'created /run/disk/cache' "${install[@]}"
+    grep -x 'max-size = "100mb"' a/kvfs/kvcored.conf
+    grep -x RequiresMountsFor=/run/disk/cache $drop_in
+    on-a sh -ec "mkdir -p /var/lib/kvfs $store/0a; touch /var/lib/kvfs/node.conf"
+    on-a touch $store/0a/0123456789abcd0a $store/0a/mine $store/owner $store/probe-0123456789abcdef
+    installs 0 'kept .*kv-setup-bucket.conf' "${install[@]}"
+
+    on-a kv setup reset
+    [ -e $drop_in ]
+    on-a test -e $store/0a/0123456789abcd0a
+    on-a kv setup reset --delete-data
+    [ ! -e $drop_in ]
+    is mine on-a ls $store/0a
+    is 0a on-a ls $store
+}
+
+@test "a shared bucket needs its owner, and stays after a reset" {
+    local install=(a a.server setup server --no-start) object=/run/nfs/kvfs-0123456789abcdef/owner
+    kv setup init --cache 16mb --bucket /run/nfs --max-size 100mb a,b,c
+    start_host a
+    on-a chmod 755 /run
+    installs 4 'install -d -o 7400' "${install[@]}"
+    on-a install -d -o 7400 /run/nfs ${object%/*}
+    on-a touch $object
+    printf '#!/bin/sh\necho kvfs:x:7400:7400::/: >>/etc/passwd\n' >sbin/systemd-sysusers
+    chmod +x sbin/systemd-sysusers
+    echo ann:x:7400:7400::/: >a/passwd
+    installs 4 'but ann has it' "${install[@]}"
+    : >a/passwd
+    installs 0 'wrote .*kv-setup-bucket.conf' "${install[@]}"
+    # As with root_squash, root cannot write to the bucket.
+    on-a setpriv --bounding-set -dac_override kvcored --config /etc/kvfs/kvcored.conf --check-config
+    is $'[Service]\nReadWritePaths=-/run/nfs' grep -v '^#' a/systemd/system/kvcored.service.d/*
+    grep ^kvfs: a/passwd
+
+    on-a sh -ec 'mkdir -p /var/lib/kvfs; touch /var/lib/kvfs/node.conf'
+    exits 0 'kept the bucket' on-a kv setup reset --delete-data
+    on-a test -e $object
+}
+
+# Starts the S3 server in the hosts' network.
+start_hosts_s3() {
+    # shellcheck disable=SC2317 # s3.bash calls it
+    s3() { inside /usr/bin/python3 "$KV_TOP/tests/lib/s3_server.py" "$T/s3" "$@" 3>&-; }
+    start_s3
+}
+
+has_cold_files() { on-a kv -s "kvs://$1" info --node bucket | grep -x 'objects:[1-9].*'; }
+
+has_bucket_state() { on-a kv -s "kvs://$1" info --node bucket | grep -x "state:$2"; }
+
+@test "a running store becomes a cache in S3 without a restart, and apply checks each member's key" {
+    local init=(kv setup init 'a,b:7401' --cache 16mb --max-size 1tb)
+    start_hosts_s3
+    simulate_ssh
+    head -c 1M /dev/urandom >value
+    kv setup init a,b:7401
+    for host in a b; do start_host $host; done
+    kv setup apply
+    for i in {0..19}; do on-a kv set "$i" <value; done
+
+    # The files exceed the new limit, which must wait for the bucket.
+    s3 add-key readonly readonly
+    "${init[@]}" --bucket s3://cache/p "${S3_OPTIONS[@]}" --s3-credentials readonly
+    exits 4 'the bucket fails on' kv setup apply
+    fails grep '^maxmemory =' {a,b}/kvfs/kvcored.conf
+    exits 0 'b: can write, read and delete' kv setup apply --s3-credentials "$S3_CREDENTIALS"
+    is 2 sh -c 'cat ?/kvfs/kvcored.conf | grep -c "^maxmemory = .16mb"'
+    is 600 stat -c %a b/kvfs/s3-credentials
+    for server in a b:7401; do wait_until has_cold_files $server; done
+
+    "${init[@]}" --bucket s3://cache/typo "${S3_OPTIONS[@]}"
+    exits 4 'the bucket still has files' kv setup apply
+    fails grep typo {a,b}/kvfs/kvcored.conf
+    "${init[@]}" --bucket s3://cache/p "${S3_OPTIONS[@]}" --s3-endpoint "${S3_ENDPOINT/http:/https:}"
+    exits 4 'previous key and options' kv setup apply
+    fails grep https: {a,b}/kvfs/kvcored.conf
+    "${init[@]}" --bucket s3://cache/p "${S3_OPTIONS[@]}"
+
+    # A wrong key does not reach the primary.
+    primary=$(on-a kv replicas | sed -n 's/.* \([ab]\):740. \+primary .*/\1/p')
+    reloads=$(<"$primary/systemctl.log")
+    exits 4 'cannot write to the bucket' kv setup apply --s3-credentials readonly
+    for host in a b; do cmp "$S3_CREDENTIALS" $host/kvfs/s3-credentials; done
+    is "$reloads" cat "$primary/systemctl.log"
+
+    echo '# edited' >>b/kvfs/s3-credentials
+    s3 add-key new
+    kv setup apply --s3-credentials new
+    cmp new b/kvfs/s3-credentials
+    s3 remove-key "$S3_CREDENTIALS"
+    for i in {0..19}; do on-a kv get "$i" | cmp - value; done
+    is 2 sh -c 'cat ?/systemctl.log | grep -c restart'
+
+    mv kvfs-setup lost
+    kv setup init --from a
+    is "$(<new)" jq -j .s3_credentials kvfs-setup/b.server
+    kill -KILL "$(<b/kvcored.pid)"
+    wait_until process_ended "$(<b/kvcored.pid)"
+    exits 0 'kept the bucket s3://cache/p' on-b kv setup reset --delete-data
+    [ ! -e b/kvfs/s3-credentials ]
+}
+
+@test "a full bucket keeps the key with which its cold files are readable, and accepts a lower size" {
+    local init=(kv setup init a --cache 16mb --bucket s3://cache/p)
+    start_hosts_s3
+    simulate_ssh
+    head -c 1M /dev/urandom >value
+    "${init[@]}" --max-size 1gb "${S3_OPTIONS[@]}"
+    start_host a
+    kv setup apply
+    for i in {0..19}; do on-a kv set "$i" <value; done
+    wait_until has_cold_files a
+
+    s3 set-quota 1
+    on-a kv config reload
+    wait_until has_bucket_state a full
+    printf '%s\n' aws_access_key_id=id aws_secret_access_key=wrong >wrong
+    exits 4 'previous key and options' kv setup apply --s3-credentials wrong
+    cmp "$S3_CREDENTIALS" a/kvfs/s3-credentials
+
+    "${init[@]}" --max-size 100mb "${S3_OPTIONS[@]}"
+    installs 0 'wrote /etc/kvfs/kvcored.conf' a a.server setup server
+    grep -x 'max-size = "100mb"' a/kvfs/kvcored.conf
+}
+
+@test "a server accepts corrected options for S3 before its store has formed" {
+    local init=(kv setup init 'a,b:7401,c:7402' --cache 16mb --max-size 1gb --bucket s3://cache --s3-credentials key)
+    printf '%s\n' aws_access_key_id=id aws_secret_access_key=secret >key
+    "${init[@]}" --s3-endpoint http://127.0.0.1:1 --s3-region wrong
+    start_server_host a
+    wait_until has_bucket_state a checking
+
+    "${init[@]}" --s3-endpoint http://127.0.0.1:1 --s3-region right
+    installs 0 'wrote /etc/kvfs/kvcored.conf' a a.server setup server
+    grep 's3-region.*right' a/kvfs/kvcored.conf
+}
+
+@test "a repeated init corrects the bucket's options, but keeps an edited setting" {
+    local init=(kv setup init a --cache 16mb --bucket s3://cache --s3-credentials key --s3-endpoint http://127.0.0.1:1)
+    printf '%s\n' aws_access_key_id=id aws_secret_access_key=secret >key
+    start_host a
+    "${init[@]}" --max-size 1gb --s3-region wrong
+    installs 0 'wrote /etc/kvfs/s3-credentials' a a.server setup server --no-start
+    sed -i s/1gb/2gb/ a/kvfs/kvcored.conf
+
+    "${init[@]}" --max-size 3gb --bucket s3://cache/new
+    installs 0 'keeps your setting instead of max-size' a a.server setup server --no-start
+    grep -x 'bucket = "s3://cache/new"' a/kvfs/kvcored.conf
+    fails grep s3-region a/kvfs/kvcored.conf
+
+    sed -i s/=id/=mine/ a/kvfs/s3-credentials
+    installs 0 's3-credentials keeps your key' a a.server setup server --no-start
+    grep 'id=mine' a/kvfs/s3-credentials
 }

@@ -49,9 +49,8 @@ rejects_writes() { exits 1 'not permitted' on-x mkdir "$DIR/early"; }
 @test "a reset releases a mount point whose line is gone, and keeps one that fstab still uses" {
     start_hosts
     installs 0 '^mounted' x client setup client "$DIR"
-    on-x umount "$DIR"
     installs 0 '^mounted' x client setup client /run/kv
-    on-x umount /run/kv
+    on-x umount "$DIR" /run/kv
     printf '%s\n' 'other:/ /run/a\040b/ nfs defaults 0 0' >x/fstab
     exits 0 "$DIR stays immutable.*chattr -i" on-x kv setup reset
     on-x rmdir /run/kv

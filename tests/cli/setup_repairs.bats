@@ -152,8 +152,8 @@ install_stopped_members() {
 
 @test "a recovery does not take a failure of ssh for a lost configuration" {
     install_stopped_members
-    # The first read of that file succeeds, and the second fails.
-    sed -i "1a case \$2\$3 in root@b*/kvcored.conf) mkdir $T/read || exit 255 ;; esac" network/ssh
+    # shellcheck disable=SC2016
+    sed -i '1a case $2$3 in root@b*kvcored.conf*) exit 255 ;; esac' network/ssh
     exits 4 'lacks the current file of b:7401' kv setup init --from a --dir new
 }
 
@@ -177,6 +177,42 @@ install_stopped_members() {
     kv setup rotate --finish --dir new
     cmp unswitched/password.second b/kvfs/password
     [ ! -e b/kvfs/password.second ]
+}
+
+@test "a recovered directory continues a rotation that has not reached every server" {
+    install_stopped_members
+    # shellcheck disable=SC2016
+    sed -i '1a case $3 in *"setup server") set -- "$1" "$2" "$3 --no-start" ;; *--reconnect) exit ;; esac' network/ssh
+    cp -a b/kvfs unrotated
+    kv setup rotate
+    rm -r kvfs-setup b/kvfs/*
+    cp -a unrotated/. b/kvfs
+
+    exits 4 'a is at a later stage of a rotation than b' kv setup init --from b
+    exits 0 'continues an unfinished rotation' kv setup init --from a
+    cmp unrotated/password kvfs-setup/password
+    kv setup apply --no-start
+    cmp {a,b}/kvfs/password.second
+}
+
+@test "a directory is not updated from a host that was removed while it was down" {
+    kv setup init a,b,c
+    for host in a b c; do
+        start_host $host
+        installs 0 wrote $host $host.server setup server --no-start
+    done
+    simulate_ssh
+    echo '{"shards": [{"members": [{"address": "a:7400"}, {"address": "b:7400"}, {"address": "c:7400"}]}]}' >status
+    sed -i "1a case \$3 in *'status --json') exec cat $T/status ;; esac" network/ssh
+    cp network/ssh working-ssh
+    # shellcheck disable=SC2016
+    sed -i '1a [ "$2" != root@c ] || exit 255; exit 0' network/ssh
+    exits 0 'c is unreachable' kv setup remove c
+    cp working-ssh network/ssh
+
+    before=$(grep -r '' kvfs-setup)
+    exits 4 'c was removed from the store, so nothing was changed' kv setup init --from c
+    is "$before" grep -r '' kvfs-setup
 }
 
 @test "a removed member is not installed again with its data" {
@@ -260,4 +296,14 @@ install_stopped_members() {
     exits 4 'has another CA' kv setup init --from a --dir other
     kv setup init --dir foreign a
     exits 4 'their CAs differ' kv setup apply --dir foreign
+}
+
+@test "a recovery reads the servers' settings in any spelling" {
+    install_stopped_members
+    sed -i 's/^\([a-z-]*\) = /\t\1=/' ?/kvfs/{kvcored,client}.conf
+    printf 'maxmemory=64mb maxmemory-policy = noeviction\n maxmemory-policy = allkeys-lru\n' >>a/kvfs/kvcored.conf
+    kv setup init --from a --dir new
+    is '64mb b:7401,a' jq -r '"\(.cache) \(.servers)"' new/store.json
+    kv setup apply --no-start --dir new
+    is 'members = "b:7401,a"' sh -c 'grep -ho "members.*" ?/kvfs/kvcored.conf | uniq'
 }

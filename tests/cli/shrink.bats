@@ -1,5 +1,6 @@
 #!/usr/bin/env bats
 # The warning and the question of kv config before a change that evicts most of the data.
+# tests/unit/cli/test_shrink_estimate.c has the cases of the estimate.
 
 load ../lib/common
 load ../lib/expect
@@ -44,7 +45,9 @@ has_evicted() { [ "$(kv ls | wc -l)" -lt 4 ]; }
         for reply in 'n\n' '\n' '\004'; do
             on_terminal 1 "$reply" "config set $save keep-snapshots 7 maxmemory 2mb"
             grep -E "$WARNING" "$T/screen"
-            grep -F 'continue and evict? [y/N] kv: config: nothing was changed' "$T/screen"
+            # The terminal may echo the reply before or after the question.
+            grep -F 'continue and evict? [y/N] ' "$T/screen"
+            grep -F 'kv: config: nothing was changed' "$T/screen"
         done
     done
     limit_is 64mb file
@@ -52,7 +55,8 @@ has_evicted() { [ "$(kv ls | wc -l)" -lt 4 ]; }
     kv exists k{1..8}
 
     on_terminal 0 'y\n' 'config set --save maxmemory 2mb'
-    grep -F '[y/N] Saved.' "$T/screen"
+    grep -F '[y/N] ' "$T/screen"
+    grep -F 'Saved.' "$T/screen"
     limit_is 2mb saved
     wait_until has_evicted
 }
@@ -84,26 +88,19 @@ has_evicted() { [ "$(kv ls | wc -l)" -lt 4 ]; }
     grep -E "$WARNING" "$T/screen"
 }
 
-@test "the warning follows the policy that will apply" {
-    start_cache
-    is_silent config set maxmemory 2mb maxmemory-policy noeviction
-    is_silent config set maxmemory-policy volatile-ttl
-    on_terminal 1 'n\n' 'config set maxmemory-policy allkeys-lfu'
-    grep -E "$WARNING" "$T/screen"
-
-    is_silent config set maxmemory 64mb maxmemory-policy noeviction
-    on_terminal 1 'n\n' 'config set maxmemory 2mb maxmemory-policy allkeys-lru'
-    fill k --ttl 1h
-    on_terminal 1 'n\n' 'config set maxmemory 2mb maxmemory-policy volatile-ttl'
-}
-
-@test "a change that evicts at most half, or that is rejected, causes no warning" {
+@test "the warning follows the settings that will apply" {
     start_cache
     on_terminal 4 'n\n' 'config set maxmemory 2mb log-level loud'
     on_terminal 4 'n\n' 'config set --save maxmemory 2mb log-level loud'
     is_silent config set maxmemory 2mb maxmemory 64mb
-    on_terminal 1 'n\n' 'config set maxmemory 3900kb'
-    is_silent config set maxmemory 4500kb
+
+    is_silent config set maxmemory 2mb maxmemory-policy volatile-ttl
+    on_terminal 1 'n\n' 'config set maxmemory-policy allkeys-lfu'
+    grep -E "$WARNING" "$T/screen"
+
+    is_silent config set maxmemory 64mb maxmemory-policy noeviction
+    kv expire k1 1h
+    on_terminal 1 'n\n' 'config set maxmemory 2mb maxmemory-policy volatile-ttl'
 }
 
 @test "raising the limit of a store with protected files causes no warning" {

@@ -173,3 +173,19 @@ dumped_value() { lz4 -d <"$T/dump" | tar -xOf - "$1"; }
     printf 'k%d %020000d\n' {1..1000} >"$T/table"
     exits 4 'evicted [0-9]+ files of this copy' kv --user part import --lines "$T/table"
 }
+
+@test "a cluster restores a Redis key that a rename has made too long" {
+    local key top parent
+    key=$(printf 'k%.0s' {1..8080})
+    start_cluster 2
+    start_proxy p "$KV_STORE"
+    redis-cli -u "redis://$(address_of p)" set "$key" value
+    top=$(kv ls)
+    parent=archive/$(printf 'd%.0s' {1..250})
+    kv mkdir -p "$parent"
+    kv mv "$top" "$parent/sessions"
+    dump_silently
+    kv load -q --replace "$T/dump"
+    kv mv "$parent/sessions" "${top%/}"
+    is value redis-cli -u "redis://$(address_of p)" get "$key"
+}

@@ -205,7 +205,8 @@ is_removed() { [[ $(kv -s "$T/$1" ready 2>&1) == *'was removed from its store'* 
     kill_node e
     advises_member_remove() {
         kv cluster check >"$T/check.out" 2>&1
-        grep 'is lost, add a new host.*kv setup remove.*kv member remove' "$T/check.out" &&
+        kv --json cluster check >>"$T/check.out" 2>&1
+        grep '^warning .*is lost, add a new host.*kv setup remove localhost.*kv member remove' "$T/check.out" &&
             grep 'the sentinel .* does not reply.*kv setup remove.*kv member remove' "$T/check.out"
     }
     wait_until advises_member_remove

@@ -26,6 +26,11 @@ run_checker() {
     run_checker --seconds 1 --variants quiet dead-host
 }
 
+@test "the history is consistent while files move to a bucket that is slow and fails" {
+    is_long
+    run_checker --seconds 4 --lease 5 --bucket --records flock overwrite --variants quiet
+}
+
 @test "a reader of cached pages does not block a write that extends the file" {
     is_long
     run_checker --seconds 12 --records journal disjoint --variants quiet

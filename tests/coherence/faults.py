@@ -157,6 +157,8 @@ class Faults:
         return mount.name
 
     def server(self, _):
+        if self.harness.bucket:
+            self.harness.bucket.save_counts()
         self.harness.nodes[0].kill()
         time.sleep(self.rng.choice((0, self.rng.random())))
         self.harness.nodes[0].start()

@@ -170,6 +170,8 @@ class Namespace:
 class Node:
     """A kvcored with its own data directory. It keeps its ports across restarts."""
 
+    prefix, options = (), ()  # like Harness.node_prefix, and further options, for this node only
+
     def __init__(self, harness, number, is_replica):
         self.harness, self.number, self.is_replica, self.ports, self.process = harness, number, is_replica, [0, 0], None
 
@@ -181,14 +183,15 @@ class Node:
         harness = self.harness
         command = [f"{BIN}/kvcored", "--listen", self.address, "--lease", f"{harness.lease_s * 1000:.0f}ms",
                    "--dir", f"{harness.workdir}/data{self.number}", "--password-file", f"{harness.workdir}/password"]
-        command += harness.users_option()
+        command += [*harness.users_option(), *self.options]
         if harness.namespace:
             command += ["--listen", f"{harness.namespace.here}:{self.ports[1]}"]
         if harness.replicas and not harness.has_sentinels:  # every acknowledged write is on two nodes
             command += ["--min-in-sync", "2"]
         if self.is_replica:
             command += ["--replica-of", harness.nodes[0].address]
-        self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=harness.log, text=True)
+        self.process = subprocess.Popen([*harness.node_prefix, *self.prefix, *command], stdin=subprocess.DEVNULL,
+                                        stdout=subprocess.PIPE, stderr=harness.log, text=True)
         ready = self.process.stdout.readline()
         if " ready: " not in ready:
             raise SystemExit("kvcored did not start")
@@ -215,6 +218,8 @@ class Harness:
     shards = ()  # see shards.py
     has_users = False  # see users.py
     mount_options = ""
+    node_prefix = ()  # a command that executes kvcored
+    bucket, held_padding = None, b""  # see bucket.py
     subdir = ""  # the directory that the mounts show, if not the root
     allows_unverified = False
 
@@ -348,8 +353,10 @@ class Harness:
         """Creates a round's directory and files in the initial state of model.py."""
         if not is_prefix(name):
             self.run_kv("mkdir", name)
-        for key in [key_in(name, (held,)) for held in HELD] + [users.hidden_sibling(name)] * self.has_users:
-            self.run_kv("set", key, "")
+        for held in HELD:
+            self.run_kv("set", key_in(name, (held,)), stdin=self.held_padding)
+        if self.has_users:
+            self.run_kv("set", users.hidden_sibling(name), "")
 
     def __exit__(self, kind, error, trace):
         for mount in self.mounts:

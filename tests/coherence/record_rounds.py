@@ -57,6 +57,8 @@ class RecordRounds:
         if not padding:  # a file that one request has created and filled is quiet immediately
             self.harness.run_kv("set", plan.key, "")
         self.harness.run_kv("set", plan.key, stdin=padding + records.encode(*plan.initial))
+        if self.harness.bucket:
+            self.harness.bucket.await_cold()
         return plan
 
     def run_round(self, plan):

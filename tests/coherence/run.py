@@ -11,12 +11,48 @@ be injected.
 
 A run without faults starts with rounds on locks, mappings, appends and disjoint writes (record_rounds.py).
 
-In some rounds, programs abandon listings, call exec and exit (programs.py). A mount that stops replying is a failure.
-So are EINTR, a short write, SIGBUS and an unverified reply. docs/dev/testing.md has the exceptions.
+In some rounds, programs abandon listings, call exec and exit (programs.py). In the rounds with quiet files, mincore(2)
+must show that the readers use the page cache, unless the mounts have direct_io.
+
+A call without a reply for 60 seconds is a failure. So are EINTR, a short write, SIGBUS at a constant size and a nonzero
+cache.unverified. The exceptions follow "Limits" in docs/reference/filesystem.md:
+
+- Before Linux 6.9, and on an embedded or nolock mount without direct_io, the checker repeats interrupted reads and
+  writes, and only prints cache.unverified.
+- It also only prints that counter with a fault that stops a mount's daemon.
 
 With --shards, two of three rounds put their names directly in the root, so that the names belong to different shards.
 The same applies with --users (users.py), where no user sees the whole root. With the fault `spread`, all rounds are
 in spread directories (spread.py).
+
+Useful arguments of `make coherence`, and what they check:
+
+    REPLICAS=2 SENTINELS=yes LEASE=5 FAULTS="primary pause"
+        failovers
+    REPLICAS=2 SENTINELS=yes LEASE=5 FAULTS="crash upgrade primary"
+        crashes and upgrades of the mounts' daemons, also during failovers
+    SHARDS=3 REPLICAS=1 LEASE=5 FAULTS="move primary"
+        slot migrations; PROXY=yes adds kvproxy
+    SHARDS=3 REPLICAS=1 LEASE=5 FAULTS="spread move primary"
+        nested directories that are being spread, including their mode, link count and mtime
+    LEASE=10 FAULTS="stop daemon link"
+        pauses of 0.5 to 12 s, around both the cache lease and the lease
+    SHARDS=3 REPLICAS=1 LEASE=10 FAULTS="stop daemon spread"
+        the same pauses in spread directories
+    EMBEDDED=yes
+        one mount with an embedded store, and its key-value clients. OPTIONS defaults to direct_io since Linux 6.9.
+    BUCKET=yes, also with FAULTS=server
+        cold files in a bucket that is slow and fails (bucket.py)
+    SUBDIR=yes, USERS=yes
+        mounts of a subdirectory; users with different permissions
+    OPTIONS=lazydirtimes
+        permission leases. Only the first mount makes random listings. A directory's mtime may lag, and its link count
+        is not checked.
+    OPTIONS=notify=/
+        each mount replays the changes of the others
+    OPTIONS=writeback
+        buffered changes, each of which counts once its close or fsync has returned. Reads that overlap a truncation on
+        the same mount are not checked.
 """
 import argparse
 import collections
@@ -39,12 +75,13 @@ import record_rounds
 import search
 import syscalls
 import users
+from bucket import BucketHarness
 from harness import CALL_TIMEOUT_S, CAN_MAP_DIRECT, PASSWORD, EmbeddedHarness, Harness
 from model import UNKNOWN
 from shards import ClusterHarness
 from spread import SpreadHarness
 from users import TOPS
-from worker import SHORT_WRITE, ByKey, ByMount, ByShard, ByWritebackMount, Worker
+from worker import SHORT_WRITE, ByKey, ByMount, ByShard, ByWritebackMount, Client, Worker
 
 RECORDS_SHARE = 1 / 2  # of the run's duration
 UNDECIDED_MAX = 10  # a run fails if it starts with this many inconclusive rounds
@@ -138,7 +175,8 @@ def repeat_command(options):
     variables = {"SECONDS": f"{options.seconds:g}", "SEED": str(options.seed), "FAULTS": " ".join(options.faults),
                  "REPLICAS": options.replicas, "SENTINELS": "yes" * options.sentinels, "SHARDS": options.shards,
                  "PROXY": "yes" * options.proxy, "USERS": "yes" * options.users, "EMBEDDED": "yes" * options.embedded,
-                 "SUBDIR": "yes" * options.subdir, "OPTIONS": options.mount_options, "LEASE": f"{options.lease:g}"}
+                 "SUBDIR": "yes" * options.subdir, "OPTIONS": options.mount_options, "LEASE": f"{options.lease:g}",
+                 "BUCKET": "yes" * options.bucket}
     setting = os.environ.get("KV_SETTING")
     return f"sudo tests/in-setting {setting} " * bool(setting) + "make coherence " + " ".join(
         f"{name}={shlex.quote(str(value))}" for name, value in variables.items() if value)
@@ -211,6 +249,7 @@ def parse_options():
     parser.add_argument("--proxy", action="store_true", help="mounts and key clients reach the cluster through kvproxy")
     parser.add_argument("--users", action="store_true", help="mounts and key clients are users with different permissions")
     parser.add_argument("--subdir", action="store_true", help="mount a subdirectory; omits the rounds on records")
+    parser.add_argument("--bucket", action="store_true", help="give the server a bucket that is slow and fails")
     parser.add_argument("--mount-options", help="as for kvfs -o (direct_io with --embedded, since Linux 6.9)")
     parser.add_argument("--faults", nargs="*", choices=[[], *faults.KINDS], default=[], metavar="FAULT",
                         help=f"inject one of these per round: {' '.join(faults.KINDS)}")
@@ -235,6 +274,9 @@ def parse_options():
         parser.error("--replicas, --shards, --users and --faults need a server, which --embedded does not have")
     if options.subdir and (options.embedded or options.users or options.records or "spread" in options.faults):
         parser.error("--subdir cannot be combined with --embedded, --users, --records or the fault spread")
+    if options.bucket and (options.embedded or options.replicas or options.shards or options.users or
+                           "writeback" in options.mount_options.split(",")):
+        parser.error("--bucket cannot be combined with --embedded, --replicas, --shards, --users or writeback")
     if options.sentinels and not options.replicas:
         parser.error("--sentinels needs --replicas")
     if options.shards < 2 and (options.shards or options.proxy or set(options.faults) & set(faults.MIGRATIONS)):
@@ -248,6 +290,10 @@ def parse_options():
     return options
 
 
+def needs_cold_reads(harness, deadline):
+    return harness.bucket and not harness.bucket.is_covered() and time.monotonic() < deadline + CALL_TIMEOUT_S
+
+
 def rounds(harness, workers, options, seconds, has_result):
     """Yields (name, fault, calls) for each round. On a slow machine, continues past the deadline until each kind of
     fault has been injected and has_result() is true."""
@@ -257,7 +303,7 @@ def rounds(harness, workers, options, seconds, has_result):
     if "crash" in options.faults:  # a lock call that creates the file would be a change, which may fail
         os.close(os.open(f"{harness.mounts[0].path}/{exclusion.FILE}", os.O_CREAT, 0o644))
     deadline, number, last = time.monotonic() + seconds, 0, None
-    while time.monotonic() < deadline or injector.unused or not has_result():
+    while time.monotonic() < deadline or injector.unused or not has_result() or needs_cold_reads(harness, deadline):
         if number == UNDECIDED_MAX and not has_result():
             raise SystemExit("no round could be checked: each had too many orders to try")
         number += 1
@@ -294,6 +340,8 @@ def describe_caller(call, fault):
 def create_harness(options):
     if options.embedded:
         return EmbeddedHarness()
+    if options.bucket:
+        return BucketHarness(options)
     if options.shards:
         return SpreadHarness(options) if "spread" in options.faults else ClusterHarness(options)
     return Harness(options.mounts, options.lease, "link" in options.faults, options.replicas, options.sentinels)
@@ -329,11 +377,13 @@ def main():
     with create_harness(options) as harness:
         syscalls.retries_io = harness.caches_changing_files()
         harness.allows_unverified = syscalls.retries_io or bool(set(options.faults) & set(faults.STOP_DAEMON))
+        Client.held_padding = harness.held_padding
         workers, records_s = Workers(harness, options), options.seconds * RECORDS_SHARE * bool(options.records)
         if options.records:
             with explaining_violations(harness, options):
                 record_rounds.RecordRounds(harness, workers, options).run(records_s)
         for name, fault, calls in rounds(harness, workers, options, options.seconds - records_s, lambda: done > undecided):
+            calls = harness.without_failed_reads(calls) if options.bucket else calls
             check_exdev(harness, name, fault, calls)
             across.update(call.error for call in calls if options.shards and call.what == "rename" and
                           call.error in (None, "EXDEV") and harness.may_cross_shards(name, call, ()))
@@ -347,6 +397,8 @@ def main():
                 where = (kind + " " if kind else "") + describe_caller(call, fault)
                 longest[where] = max(longest.get(where, (0, "")), (call.end - call.start, call.what))
         report_unverified(harness)
+        if options.bucket:
+            print(f"{harness.bucket.finish()}; {harness.failed_reads} reads failed with EIO")
         if options.shards:
             harness.check()
             print(f"{harness.summary()}; between shards {across[None]} renames were done, "

@@ -31,7 +31,7 @@ enum { USER = 1000, PATH_BYTES = 512, BUSY_US = 2000 };
 static const char *socket_path, *mount, *other;
 static int mount_fd; /* USER may be unable to traverse the path to the mount */
 
-static void __attribute__((noreturn)) die(const char *what)
+[[noreturn]] static void die(const char *what)
 {
     perror(what);
     exit(2);

@@ -89,7 +89,17 @@ def open_with_retry(path, flags):
     return syscalls.open_file(path, flags)
 
 
-class ByMount:
+class Client:
+    held_padding = b""  # precedes the tokens of the files in HELD; see bucket.py
+
+    def padding_of(self, call):
+        return self.held_padding if call.path and call.path[0] in HELD else b""
+
+    def offset_of(self, call):
+        return len(self.padding_of(call))
+
+
+class ByMount(Client):
     """Implements the calls of model.py as system calls."""
 
     def __init__(self, mountpoint, who, subdir):
@@ -134,7 +144,7 @@ class ByMount:
 
     def stat(self, call):
         status = os.stat(self.target(call))
-        return attributes_of(status.st_ino, status.st_mode, status.st_nlink, status.st_size)
+        return attributes_of(status.st_ino, status.st_mode, status.st_nlink, status.st_size - self.offset_of(call))
 
     def stat_dir(self, call):
         """A listing of the parent gives the kernel the directory's attributes, which the stat(2) then shows."""
@@ -147,7 +157,7 @@ class ByMount:
         self.chmod(call)
 
     def seek(self, call):
-        return os.lseek(self.held[call.path], 0, os.SEEK_END) // BYTES
+        return (os.lseek(self.held[call.path], 0, os.SEEK_END) - self.offset_of(call)) // BYTES
 
     def access(self, call):
         """Opens the file as another user of the same group. Python has no wrapper for setfsuid(2)."""
@@ -168,9 +178,12 @@ class ByMount:
             os.close(file)
 
     def read(self, call):
+        def read_tokens(file):
+            return tokens_of(syscalls.pread(file, read_buffer, self.offset_of(call)))
+
         if call.path in self.held and call.number % 4:
-            return tokens_of(syscalls.pread(self.held[call.path], read_buffer, 0))
-        return tokens_of(self.with_file(self.target(call), os.O_RDONLY, lambda file: syscalls.pread(file, read_buffer, 0)))
+            return read_tokens(self.held[call.path])
+        return self.with_file(self.target(call), os.O_RDONLY, read_tokens)
 
     def list(self, call):
         return names_in(self.round, call.path, os.listdir(self.target(call)))
@@ -198,7 +211,7 @@ class ByMount:
 
     def write(self, call):
         if call.path in self.held:
-            syscalls.write(self.held[call.path], call.token, 0)
+            syscalls.write(self.held[call.path], call.token, self.offset_of(call))
             return
         self.with_file(self.target(call), os.O_WRONLY, lambda file: syscalls.write(file, call.token, 0))
 
@@ -206,7 +219,7 @@ class ByMount:
         self.with_file(self.target(call), os.O_WRONLY | os.O_APPEND, lambda file: syscalls.write(file, call.token))
 
     def truncate(self, call):
-        os.truncate(self.target(call), 0)
+        os.truncate(self.target(call), self.offset_of(call))
 
     def chmod(self, call):
         os.chmod(self.target(call), call.mode)
@@ -307,7 +320,7 @@ class ByWritebackMount(ByMount):
         self.with_file(self.target(call), os.O_RDONLY, change)
 
 
-class ByKey:
+class ByKey(Client):
     """Implements the calls of model.py as requests of a key-value client."""
 
     def __init__(self, addresses, login):
@@ -369,10 +382,12 @@ class ByKey:
 
     def stat(self, call):
         inode, _, mode, _, _, links, size = self.request("stat", self.target(call))[:7]
-        return attributes_of(inode, mode, links, size)
+        return attributes_of(inode, mode, links, size - self.offset_of(call))
 
     def read(self, call):
-        return tokens_of(self.request("get", self.target(call)))
+        value = self.request("get", self.target(call))
+        assert value.startswith(self.padding_of(call)), f"the padding of {self.target(call)} has changed"
+        return tokens_of(value[self.offset_of(call):])
 
     def list(self, call):
         options = {"after": os.path.basename(self.top)} if is_prefix(self.top) and not call.path else {}
@@ -389,7 +404,7 @@ class ByKey:
         self.request("setattr", self.target(call), {"mode": call.mode})
 
     def set(self, call):
-        self.request("set", self.target(call), call.token)
+        self.request("set", self.target(call), self.padding_of(call) + call.token)
 
     def unlink(self, call):
         self.request("unlink", self.target(call))
@@ -502,6 +517,9 @@ SETATTR_CALLS = ["touch_records", "touch_records", "chmod_records"]
 RECORD_VARIANTS = {"read_records": ("", "", "", "reopen"), "write_record": ("O_WRONLY", "O_RDWR")}
 FULL_SPEED_S, LONG_FAULT_PAUSE_S = 2, 0.03  # at full speed, a long fault has more calls than search.py can check
 READER_PAUSE_S = 0.0005  # limits the history of a worker that only reads
+HELD_WRITES = ("write", "append", "truncate", "set")
+PADDED_SHARE_MIN = 0.7  # of a round's calls
+PADDED_WRITE_GAP_S = 0.1  # the mean for each worker; a write during an upload keeps the file in memory
 
 
 def a_path(rng, what):
@@ -530,6 +548,7 @@ class Worker:
         if os.geteuid():
             self.kinds_held = [kind for kind in self.kinds_held if kind != "access"]
         self.on_held = 0  # fraction of this round's calls that use the files in HELD
+        self.next_write_s = 0.0  # of a padded file
         self.extra = []  # additional kinds of calls for this round
         self.kinds_programs = PROGRAM_CALLS * by_mount
         self.program_period, self.round_count, self.runs_programs = program_period, 0, False
@@ -557,7 +576,7 @@ class Worker:
         if self.on_held == 1 and self.locks and self.by.locked is None and self.rng.random() < 0.1:
             return self.new_call("lock", a_path(self.rng, "lock"))
         if self.rng.random() < self.on_held:
-            return self.new_call(self.rng.choice(self.kinds_held), (self.rng.choice(HELD),))
+            return self.new_call(self.choose_held_kind(), (self.rng.choice(HELD),))
         what = self.rng.choice(self.kinds + self.extra)
         if self.by.locked is not None and (what == "lock" or self.rng.random() < 0.2):
             what = "unlock"
@@ -571,6 +590,15 @@ class Worker:
         if what == "chmod_dir":  # others must still be able to traverse the directory
             call = call._replace(mode=call.mode | 0o011)
         return call._replace(variant=self.choose_variant(call)) if self.has_spread else call
+
+    def choose_held_kind(self):
+        what = self.rng.choice(self.kinds_held)
+        if what not in HELD_WRITES or not self.by.held_padding:
+            return what
+        if time.monotonic() < self.next_write_s:
+            return "read"
+        self.next_write_s = time.monotonic() + self.rng.expovariate(1 / PADDED_WRITE_GAP_S)
+        return what
 
     def choose_variant(self, call):
         if call.what == "stat_dir":
@@ -661,10 +689,13 @@ class Worker:
             self.by.begin(name)
         is_divided = is_prefix(name) or self.has_spread
         self.on_held = random.Random(name).choice((0.1, 0.1, 0.1, 1) if is_divided else (0.1, 1))
+        if self.by.held_padding:  # only those files move to the bucket
+            self.on_held = max(self.on_held, PADDED_SHARE_MIN)
         self.extra = ["rename"] * 12 * is_divided + self.kinds_dir * (not is_prefix(name))
         self.runs_programs = bool(self.kinds_programs) and self.round_count % self.program_period == 0
         self.round_count += 1
         calls, start = [], time.monotonic()
+        self.next_write_s = start + self.rng.uniform(0, PADDED_WRITE_GAP_S) if self.by.held_padding else 0
         if self.runs_programs:
             self.on_held = 0.1  # the directory must change, or the kernel serves its listings
             calls += [self.make(self.new_call(what, ())) for what in programs.KINDS]  # even on a slow machine

@@ -1,6 +1,6 @@
 """Kills a store with SIGKILL at random moments under load, restarts it, and checks its contents.
 
-    crash.py KIND SNAPSHOTS ROUNDS SEED DIRECTORY      SNAPSHOTS: yes (continuously) or no
+    crash.py KIND SNAPSHOTS ROUNDS SEED DIRECTORY [bucket]      SNAPSHOTS: yes (continuously) or no
 
 Each worker has its own directory and a model of it, and issues its writes in order. After a crash, the directory must
 match the model after the last acknowledged write, or after one of the writes that were still in flight. A partial write
@@ -11,6 +11,9 @@ KIND selects how the load reaches the store:
 - rpc: pipelined requests.
 - embedded: a mount with an embedded store.
 - mounted: a mount of the server; system calls wait for the server to restart.
+
+With `bucket`, the server has a bucket that is slow and fails (tests/lib/faulty_bucket.py). The workers then pause, so that
+their files become cold. No write may fail, and in the end no object may be leaked or lost.
 """
 import concurrent.futures
 import contextlib
@@ -27,10 +30,15 @@ import msgpack
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib"))
 import mount_processes  # pylint: disable=wrong-import-position
+from faulty_bucket import FaultyBucket  # pylint: disable=wrong-import-position
+from raw_client import RawClient  # pylint: disable=wrong-import-position
 
 BIN = os.environ["KV_BIN"]
 WORKERS, PIPELINE, NAMES = 4, 8, 12
 LOAD_S = (0.02, 0.15)
+BUCKET_UPLOADS = (5, 40)  # before each kill
+BUCKET_PAUSE_S = 0.02  # the longest after a worker's writes
+EXTRA_ROUNDS_MAX = 100  # until enough cold files have been read
 TIMEOUT_S = 60
 PAGE = 4096
 
@@ -134,6 +142,11 @@ class Worker(threading.Thread):
         self.stopping = False
         self.done = 0
         self.error = None
+        self.pause_s = 0
+
+    def pause(self):
+        if self.pause_s:
+            time.sleep(self.rng.uniform(0, self.pause_s))
 
     def run(self):
         try:
@@ -161,6 +174,7 @@ class RequestWorker(Worker):
     def work(self):
         node = Node(self.path)
         while not self.stopping:
+            self.pause()
             state, requests = self.allowed[-1], []
             for _ in range(self.rng.randint(1, PIPELINE)):
                 operation = change(self.rng, state, False)
@@ -217,6 +231,7 @@ class FileWorker(Worker):
 
     def work(self):
         while not self.stopping:
+            self.pause()
             operation = change(self.rng, self.allowed[-1], True)
             if len(operation) > 2 and isinstance(operation[2], bytes):
                 operation = (*operation[:2], operation[2][:PAGE])
@@ -241,13 +256,16 @@ class FileWorker(Worker):
 
 
 class Store:
-    def __init__(self, kind, folder, snapshots, rng):
+    def __init__(self, kind, folder, snapshots, rng, has_bucket):
         self.kind, self.folder, self.snapshots, self.rng = kind, folder, snapshots, rng
         self.data = os.path.join(folder, "data")
         self.mount = os.path.join(folder, "mnt")
         self.socket = os.path.join(self.data, "kvfs.sock")
         self.process = self.kvfs = None
         os.makedirs(self.mount, exist_ok=True)
+        self.bucket = FaultyBucket(folder, lambda: RawClient(f"kv+unix://{self.socket}", TIMEOUT_S)) if has_bucket else None
+        if has_bucket and kind == "mounted":  # FileWorker writes one page at a time, and rarely during an upload
+            del self.bucket.required_counts["wasted_puts"]
 
     def server(self):
         self.log = open(os.path.join(self.folder, "log"), "a")
@@ -258,9 +276,11 @@ class Store:
                                             stdout=self.log, stderr=self.log)
             self.until(lambda: os.path.ismount(self.mount))
         else:
-            self.process = subprocess.Popen([f"{BIN}/kvcored", "--unix", os.path.join(self.folder, "s.sock"), "--dir", self.data,
-                                             "--durability", level, "--save", ""],
-                                            stdout=self.log, stderr=self.log)
+            command = [f"{BIN}/kvcored", "--unix", os.path.join(self.folder, "s.sock"), "--dir", self.data,
+                       "--durability", level, "--save", ""]
+            if self.bucket:
+                command = self.bucket.command_prefix + command + self.bucket.server_options
+            self.process = subprocess.Popen(command, stdout=self.log, stderr=self.log)
         self.until(self.is_serving)
         if self.kind == "mounted" and not self.kvfs:
             self.kvfs = subprocess.Popen([f"{BIN}/kvfs", "-f", "kv+unix://" + os.path.join(self.folder, "s.sock"), self.mount],
@@ -302,7 +322,25 @@ class Store:
             names = node.call("ls", name)
         except RuntimeError:
             return {}
-        return {key.decode(): node.call("get", f"{name}/{key.decode()}") for key in names}
+        return {key.decode(): self.read(node, f"{name}/{key.decode()}") for key in names}
+
+    def read(self, node, key):
+        """Repeats a read that the bucket has failed."""
+        deadline = time.monotonic() + TIMEOUT_S
+        while True:
+            try:
+                return node.call("get", key)
+            except RuntimeError as error:
+                if not self.bucket or error.args[0][0] != b"EIO" or time.monotonic() > deadline:
+                    raise
+
+    def let_load_run(self, rng):
+        if not self.bucket:
+            time.sleep(rng.uniform(*LOAD_S))
+            return
+
+        self.bucket.force_uploads(rng.randint(*BUCKET_UPLOADS))
+        self.bucket.save_counts()
 
 
 def request_snapshots(node):
@@ -323,14 +361,14 @@ def one_round(store, rng, models, seed):
             worker = RequestWorker(name, f"{seed} {i}", model, store.socket, options)
         else:
             worker = FileWorker(name, f"{seed} {i}", model, store.mount, store.kind == "mounted")
-        worker.killed = killed
+        worker.killed, worker.pause_s = killed, BUCKET_PAUSE_S * bool(store.bucket)
         workers.append(worker)
     if store.snapshots:
         snapshots = concurrent.futures.ThreadPoolExecutor(1).submit(request_snapshots, Node(store.socket))
     for worker in workers:
         worker.start()
     store.until(lambda: all(worker.done or not worker.is_alive() for worker in workers))
-    time.sleep(rng.uniform(*LOAD_S))
+    store.let_load_run(rng)
     killed.set()
     for worker in workers:
         worker.stopping = True
@@ -366,15 +404,18 @@ def summarize(data):
 
 
 def main():
-    kind, with_snapshots, rounds, seed, folder = sys.argv[1:]
+    kind, with_snapshots, rounds, seed, folder, *extras = sys.argv[1:]
     rng = random.Random(f"{kind} {with_snapshots} {seed}")
-    store = Store(kind, folder, with_snapshots == "yes", rng)
+    store = Store(kind, folder, with_snapshots == "yes", rng, "bucket" in extras)
     models = [{} for _ in range(WORKERS)]
-    total = 0
+    total = kills = 0
     try:
         store.server()
-        for n in range(int(rounds)):
-            total += one_round(store, rng, models, f"{seed} {n}")
+        while kills < int(rounds) or (store.bucket and not store.bucket.is_covered() and kills < int(rounds) + EXTRA_ROUNDS_MAX):
+            total += one_round(store, rng, models, f"{seed} {kills}")
+            kills += 1
+        if store.bucket:
+            print(store.bucket.finish())
         store.stop()
     except BaseException:
         print(f"seed {seed}, {kind}, snapshots {with_snapshots}", flush=True)
@@ -384,7 +425,7 @@ def main():
         subprocess.run(["fusermount3", "-u", "-z", store.mount], stderr=subprocess.DEVNULL)
         raise
     assert total > 0, "no change was ever acknowledged"
-    print(f"{kind}, snapshots {with_snapshots}, seed {seed}: {rounds} kills, {total} acknowledged changes, all there")
+    print(f"{kind}, snapshots {with_snapshots}, seed {seed}: {kills} kills, {total} acknowledged changes, all there")
 
 
 main()

@@ -14,7 +14,7 @@ setup() {
 
 teardown() {
     local log
-    for log in "$T"/*/kvcored.log "$T/load.log"; do
+    for log in "$T"/*/{kvcored,sqlite}.log "$T/load.log"; do
         [ ! -s "$log" ] || { echo "${log#"$T"/}:" && tail -n 25 "$log"; }
     done
     stop_hosts

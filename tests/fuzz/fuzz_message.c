@@ -2,6 +2,7 @@
  * a round trip. */
 #include "kvcore/base/check.h"
 #include "kvcore/rpc/message.h"
+#include "kvcore/rpc/request_strings.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -16,12 +17,9 @@ static void touch(struct bytes bytes)
 
 static void touch_request(const struct kv_request *request)
 {
-    touch(request->inode.name);
-    touch(request->target.name);
-    touch(request->value);
-    touch(request->name);
-    touch(request->after);
-    touch(request->user);
+#define X(field) touch(request->field);
+    KV_REQUEST_STRING_LIST(X)
+#undef X
     for (size_t i = 0; i < request->inode_count; i++) {
         touch(request->inodes[i].name);
         if (request->values)

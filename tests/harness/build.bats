@@ -47,7 +47,7 @@ on_terminal() {
 
 @test "another compiler under the same name rebuilds" {
     is_long
-    printf '#!/bin/sh\n[ "$1" != --version ] || exec echo 3\nexec cc -DSTATUS=3 "$@"\n' >compiler
+    printf '#!/bin/sh\n[ "$1" != --version ] || exec echo 3\nexec %s -DSTATUS=3 "$@"\n' "$(scripts/find-compiler)" >compiler
     chmod +x compiler
     make build/bin/kv CC=./compiler
     sed -i s/3/4/ compiler
@@ -73,6 +73,15 @@ on_terminal() {
     exits 2 'fsd/main.c must be recompiled' make install PREFIX="$T/prefix"
     CFLAGS=-DSTATUS=4 make install PREFIX="$T/prefix"
     exits 4 '' prefix/bin/kv
+}
+
+@test "make install needs no compiler for what another one has built" {
+    is_long
+    cp -R "$KV_TOP/docs" .
+    make CC="$(command -v "$(scripts/find-compiler)")"
+    echo 'exit 1' >>scripts/build-check
+    make install PREFIX="$T/prefix"
+    prefix/bin/kv
 }
 
 @test "make install expands a ~ in PREFIX, and installs the guides that the manual pages cite" {
@@ -114,7 +123,7 @@ on_terminal() {
     exits 0 '^\[1/13\] ' make BUILD=other CFLAGS='-O0 -g'
     grep '^\[13/13\] link' last.out
     is 11 grep -c '' last.out
-    exits 0 '^cc .* fsd/main.c$' make V=1
+    exits 0 ' -std=c23 .* fsd/main.c$' make V=1
     fails grep '^\[' last.out
 }
 

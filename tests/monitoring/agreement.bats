@@ -41,7 +41,10 @@ all_report_fault() {
     start_cluster 3
     kill_node n2a
     kill_node n3a
-    all_report_fault 'read the slot map'
+    all_report_fault 'do not reply'
+    wait_until top_reports danger 'read the slot map'
+    wait_until exits 1 'read the slot map' kv --json cluster check
+    wait_until exits 1 'read the slot map' kv --json sentinel check
 }
 
 @test "settings that differ in a shard or between shards are a warning everywhere" {

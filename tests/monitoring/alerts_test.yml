@@ -330,3 +330,58 @@ tests:
     promql_expr_test:
       - <<: *firing
         exp_samples: [{labels: '{alertname="KvfsLoginsFail",instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'kvfs_bucket_state{instance="bad",state="full"}', values: 1x60}
+      - {series: 'kvfs_bucket_state{instance="good",state="failing"}', values: 0x60}
+      - {series: 'kvfs_bucket_state{instance="good",state="emptying"}', values: 1x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="KvfsBucketFailed",instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'kvfs_bucket_errors_total{instance="bad"}', values: 0+1x60}
+      - {series: 'kvfs_bucket_errors_total{instance="good"}', values: 0 3x59}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="KvfsBucketErrors",instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'kvfs_bucket_recently_lost{instance="bad"}', values: 1x60}
+      - {series: 'kvfs_bucket_recently_lost{instance="good"}', values: 1x20 0x40}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="KvfsObjectsLost",instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'kvfs_bucket_get_duration_seconds_bucket{instance="bad",le="1"}', values: 0+9x60}
+      - {series: 'kvfs_bucket_get_duration_seconds_bucket{instance="bad",le="2.5"}', values: 0+10x60}
+      - {series: 'kvfs_bucket_get_duration_seconds_bucket{instance="bad",le="+Inf"}', values: 0+10x60}
+      - {series: 'kvfs_bucket_get_duration_seconds_bucket{instance="good",le="1"}', values: 0+10x60}
+      - {series: 'kvfs_bucket_get_duration_seconds_bucket{instance="good",le="2.5"}', values: 0+10x60}
+      - {series: 'kvfs_bucket_get_duration_seconds_bucket{instance="good",le="+Inf"}', values: 0+10x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="KvfsSlowBucket",instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'kvfs_bucket_unmovable_bytes{instance="bad"}', values: 75x60}
+      - {series: 'kvfs_memory_max_bytes{instance="bad"}', values: 100x60}
+      - {series: 'kvfs_bucket_size_bytes{instance="bad"}', values: 490x60}
+      - {series: 'kvfs_bucket_max_size_bytes{instance="bad"}', values: 1000x60}
+      - {series: 'kvfs_bucket_unmovable_bytes{instance="good"}', values: 74x60}
+      - {series: 'kvfs_memory_max_bytes{instance="good"}', values: 100x60}
+      - {series: 'kvfs_bucket_size_bytes{instance="good"}', values: 490x60}
+      - {series: 'kvfs_bucket_max_size_bytes{instance="good"}', values: 1000x60}
+      - {series: 'kvfs_bucket_unmovable_bytes{instance="large"}', values: 75x60}
+      - {series: 'kvfs_memory_max_bytes{instance="large"}', values: 100x60}
+      - {series: 'kvfs_bucket_size_bytes{instance="large"}', values: 500x60}
+      - {series: 'kvfs_bucket_max_size_bytes{instance="large"}', values: 1000x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="KvfsMemoryTooSmall",instance="bad"}', value: 1}]

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# The metrics in `kv info`: what they count, and their totals on a sharded store (docs/dev/info.md).
+# The metrics in `kv info`: what they count, and their totals on a sharded store (docs/reference/info.md).
 
 load ../lib/common
 load ../lib/expect

@@ -85,6 +85,8 @@ holds() { query "$1" 'length > 0' >/dev/null; }
     secure_store
     start_cluster 2 1 "${SERVER[@]}"
     start_node a --password-file password --http 127.0.0.1:0
+    start_node cache --password-file password --http 127.0.0.1:0 --maxmemory 16mb --maxmemory-policy allkeys-lru \
+        --bucket "$T/bucket" --max-size 1gb
     start_node b --password-file password --http 127.0.0.1:0
     start_node c --password-file password --http 127.0.0.1:0 --replica-of "$(address_of b)"
     printf '%s\n' "listen = {$(address_of s1)}" "dir = \"$T/s1\"" "sentinels = {$(address_of s1)}" \
@@ -111,9 +113,10 @@ holds() { query "$1" 'length > 0' >/dev/null; }
     wait_until exports b "kvfs_replicas_behind_seconds\{replica=\"$(address_of c)\"\}"
     exports a 'kvfs_replication_role\{role="alone"\} 1'
     exports c 'kvfs_replication_role\{role="replica"\} 1'
+    exports cache 'kvfs_bucket_state\{state="ok"\} 1'
     exports p 'kvfs_server_mode_info\{mode="proxy"\} 1'
     is '' comm -13 <(sed -E 's/^# TYPE //; s/[{ ].*//' ./*.metrics | sort -u) \
-        <(grep -ohE '\<kvfs_[a-z_]*[a-z]\>' "$SHIPPED"/* "$MANUAL" "$KV_TOP/docs/dev/info.md" | sort -u)
+        <(grep -ohE '\<kvfs_[a-z_]*[a-z]\>' "$SHIPPED"/* "$MANUAL" "$KV_TOP/docs/reference/info.md" | sort -u)
 }
 
 @test "Prometheus scrapes a cluster over TLS, and sees the role, the epoch and the count change in a failover" {

@@ -7,7 +7,7 @@ load ../lib/expect
 setup() {
     setup_kvfs
     unset CC AR PKG_CONFIG MAKEFLAGS SAN SEED
-    (cd "$KV_TOP" && cp --parents Makefile tests/tests.mk scripts/build-check kvcore/base/version.h "$T")
+    (cd "$KV_TOP" && cp --parents Makefile tests/tests.mk scripts/{build-check,find-compiler} kvcore/base/version.h "$T")
     cd "$T"
     printf '#!/bin/sh\necho "$*" >>installed\n' >scripts/install
     chmod +x scripts/install
@@ -16,6 +16,36 @@ setup() {
 @test "make installs nothing if the requirements are met" {
     is '' make -s packages
     [ ! -e installed ]
+}
+
+# Puts a directory first in PATH in which each compiler that make tries is too old. The real one keeps the old PATH,
+# in which a wrapper such as ccache looks for it.
+hide_compilers() {
+    local name
+    COMPILER="env PATH='$PATH' $(scripts/find-compiler)"
+    mkdir old
+    for name in cc gcc-16 clang-22; do
+        printf '#!/bin/sh\nexec %s -w -U__clang_major__ -U__GNUC__ -D__GNUC__=15 "$@"\n' "$COMPILER" >old/$name
+        chmod +x old/$name
+    done
+    PATH=$T/old:$PATH
+}
+
+@test "make rejects an old compiler, and uses the one that it has just installed" {
+    hide_compilers
+    exits 2 'gcc 16 or later' make packages
+
+    printf '#!/bin/sh\nexec %s "$@"\n' "$COMPILER" >new
+    echo 'cat new >old/clang-22' >>scripts/install
+    make build/compile.flags
+    grep '^clang-22 ' build/compile.flags
+    exits 2 'gcc 16 or later' make packages CC=cc
+}
+
+@test "the tools for JavaScript need Node.js 26" {
+    printf '#!/bin/sh\necho v24.1.0\n' >node
+    chmod +x node
+    exits 1 'needs Node.js 26' env -u SUDO_USER PATH="$T:$PATH" "$KV_TOP/scripts/install" lint
 }
 
 @test "make check installs the packages of the long tests only if it may run them" {

@@ -7,6 +7,7 @@ load ../lib/shard
 load ../lib/sentinel
 load ../lib/cluster
 load ../lib/proxy
+load ../lib/bucket
 
 HTTP=(--http 127.0.0.1:0)
 
@@ -196,4 +197,14 @@ collectors_are() { [ "$(on a clients | grep -c status-page)" = "$1" ]; }
     needs_browser
     start_node a "${HTTP[@]}" --maxmemory 4mb --maxmemory-policy allkeys-lru
     KV_STORE=kv://$(address_of a) browse small_cache a
+}
+
+@test "the page shows a bucket's size, and its outage" {
+    needs_browser
+    start_node a "${HTTP[@]}" --maxmemory 16mb --maxmemory-policy allkeys-lru --bucket "$T/bucket" --max-size 256mb
+    KV_STORE=kv://$(address_of a)
+    export KV_STORE
+    head -c 1M /dev/urandom | kv set cold
+    make_cold
+    browse bucket a
 }

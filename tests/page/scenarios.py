@@ -203,6 +203,15 @@ def small_cache(page):
         page.wait_for_text("#limits", "cache", "of 1 MiB")
 
 
+def bucket(page):
+    page.wait_for_text("#buckets", "ok", "of 256 MiB")
+    os.rename(f"{DIRECTORY}/bucket", f"{DIRECTORY}/unmounted")
+    assert subprocess.run(["kv", "get", "cold"], stdout=subprocess.DEVNULL).returncode != 0
+    page.wait_for_text("#buckets", "failing")
+    page.wait_for_text("#findings", "cannot use its bucket", "Mount its disk")
+    check_layouts(page)
+
+
 def main(scenario, url, *arguments):
     with Browser(f"{DIRECTORY}/browser") as page:
         page.open(url)

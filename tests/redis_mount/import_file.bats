@@ -1,5 +1,6 @@
 #!/usr/bin/env bats
 # kv import of RDB files, append-only files and append-only directories.
+# tests/unit/cli/test_redis_file.c has the damage that kv finds without a server.
 
 load ../lib/common
 load ../lib/expect
@@ -146,43 +147,23 @@ fingerprint() { find "$1" -printf '%p %i %s %T@ %C@\n' | sort; }
 
 @test "an append-only directory is imported whole, or not at all" {
     write_aof_directory
-    local before parts=(a/appendonlydir/*.base.rdb a/appendonlydir/*.incr.aof)
+    local before
     before=$(fingerprint a)
-    rejects 'only one part' "${parts[0]}"
-    rejects 'only one part' "${parts[1]}"
+    rejects 'only one part' a/appendonlydir/*.base.rdb
     rejects_damage 'truncated; copy it.* on the copy' 'truncate -s -3 ./*.incr.aof'
     rejects_damage 'damaged or incomplete' 'rm ./*.base.rdb'
     rejects_damage 'damaged or incomplete' 'rm ./*.incr.aof'
     rejects_damage 'manifest does not list .*incr' 'sed -i /incr/d ./*.manifest'
-    rejects_damage 'manifest is empty' 'truncate -s 0 ./*.manifest'
-    rejects_damage 'manifest .* is missing' 'rm ./*.manifest'
 
     exits 0 '^2 copied' "${IMPORT[@]}" a/appendonlydir
     is $'new\nold' kv ls
     exits 0 '^2 copied' "${IMPORT[@]}" a/appendonlydir/*.manifest again
     exits 0 '' "${IMPORT[@]}" --files a/appendonlydir files
     kv stat files/appendonly.aof.manifest
+    cp a/appendonlydir/*.base.rdb .
+    exits 0 '^2 copied' "${IMPORT[@]}" ./*.base.rdb base
     [ "$(fingerprint a)" = "$before" ]
     has_no_temporary_files
-}
-
-@test "an empty base file is rejected" {
-    write_aof_directory
-    rejects_damage 'base.rdb is empty' 'truncate -s 0 ./*.base.rdb'
-}
-
-@test "a manifest that omits the base file is rejected" {
-    write_aof_directory
-    rejects_damage 'manifest does not list .*base' 'sed -i /base/d ./*.manifest'
-    rejects_damage 'manifest lists no base file' 'sed -i /base/d ./*.manifest && rm ./*.base.rdb'
-}
-
-@test "a base file is imported alone only if no incremental file is beside it" {
-    write_aof_directory
-    rm a/appendonlydir/*.manifest
-    rejects 'only one part' a/appendonlydir/*.base.rdb
-    rm a/appendonlydir/*.incr.aof
-    exits 0 '^2 copied' "${IMPORT[@]}" a/appendonlydir/*.base.rdb
 }
 
 @test "a manifest without an incremental file, as written with appendonly no, gets a warning" {

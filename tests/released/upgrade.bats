@@ -212,6 +212,33 @@ upgrade_mount() {
     runs_kvfs_of "$keeper" "$OLD_BIN"
 }
 
+has_releases() { is "$1" jq -c '[.[] | select(.mount != "") | .release] | sort' <(kv clients --json); }
+
+@test "kv clients and kv top show which mounts run the previous release" {
+    find_release "$PREVIOUS_RELEASE" --mount
+    local old new
+    old=$("$OLD_BIN/kv" --version | awk 'NR == 1 { print $NF }') new=$(kv --version | awk 'NR == 1 { print $NF }')
+    [ "$old" != 0.5.0 ] || old= # it reports none
+    start_server
+    mkdir "$T/installed"
+    ln -s "$KV_BIN/kvfs" "$T/installed/kvfs"
+    KV_BIN=$T/installed mount_kvfs "$KV_STORE" "$T/mnt"
+    mount_kvfs "$KV_STORE" "$T/other"
+    wait_until has_releases "[\"$new\",\"$new\"]"
+    is "$new" jq -r '.[-1].release' <(kv clients --json)
+    kv top -n 1 -i 100ms >"$T/top"
+    fails grep mixed "$T/top"
+
+    ln -sf "$OLD_BIN/kvfs" "$T/installed/kvfs"
+    upgrade_daemon "$T/mnt"
+    wait_until has_releases "[\"$old\",\"$new\"]"
+    exits 0 "^mixed releases  servers $new  mounts ${old:-0.5.0 or older}, $new" kv top -n 1 -i 100ms
+    grep 'health ok' "$T/last.out"
+    is "$(kv clients | awk 'NR == 1 { $1 = $1; print }')" awk 'NR == 1 { $1 = $1; print }' <("$OLD_BIN/kv" clients)
+    umount_all
+    stop_server
+}
+
 @test "a running mount of the previous release is upgraded, and keeps its keeper, locks and open files" {
     use_release "$PREVIOUS_RELEASE" --mount
     start_node a
@@ -661,4 +688,13 @@ proxy_old_nodes() {
     exits 0 'not a point-in-time copy: .*too old' "$NEW_BIN/kv" -s "kv://$(address_of old)" dump "$T/dump"
     "$NEW_BIN/kv" -s "kv://$(address_of new)" load "$T/dump"
     node_has new from/old 1
+}
+
+@test "kv lists the clients of a node of the previous release that is at max-connections" {
+    find_release "$PREVIOUS_RELEASE"
+    KV_BIN=$OLD_BIN start_node a --max-connections 10
+    /usr/bin/python3 -B "$KV_TOP/tests/server/full_server.py" "$(address_of a)" "$T/full" idle 0 >/dev/null 3>&- &
+    NODE_PID[filler]=$!
+    wait_until test -e "$T/full"
+    on a clients --json
 }

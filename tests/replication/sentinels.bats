@@ -34,6 +34,8 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     [ "$(member_field a a ROLE)" = replica ]
     wait_until node_has a count 21
     for name in s1 s2 s3; do sentinel_reports $name events '"failover".*it was in sync'; done
+    grep 'warning: cache: failover: ' "$T/s1.log"
+    grep 'info: cache: found: ' "$T/s1.log"
 }
 
 @test "a replica that joins a monitored shard logs its sentinels" {

@@ -43,8 +43,8 @@ def check_culprit(client):
     slow = [row for row in rows if row["operation"] == "get" and row["key"] == "big"]
     assert len(slow) == 1 and slow[0]["requests"] == 1 and slow[0]["run_us"] >= 1000, rows
     for row in rows:
-        phases = sum(row[name + "_us"] for name in ("queue", "run", "disk", "replica", "recall", "migration"))
-        assert 0 <= row["duration_us"] - phases <= 6, row
+        phases = sum(row[name + "_us"] for name in ("queue", "run", "disk", "replica", "recall", "migration", "bucket"))
+        assert 0 <= row["duration_us"] - phases <= 7, row
     assert [row["id"] for row in rows] == sorted((row["id"] for row in rows), reverse=True)
     assert all(row["id"] > rows[0]["id"] for row in call(client, "slowlog", {"since": rows[0]["id"]}))
 

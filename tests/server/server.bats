@@ -308,8 +308,8 @@ CONF
 }
 
 @test "the commented-out settings of the sample configuration are valid when enabled" {
-    sed -E 's/^# ([a-z-]+ = )/\1/' "$KV_TOP/scripts/kvcored.conf" |
-        grep -vE '^(listen|unix|dir|[a-z-]*-file|sentinel|shard-member|members) = ' >"$T/conf"
+    sed -E 's/^# ([a-z][a-z0-9-]* = )/\1/' "$KV_TOP/scripts/kvcored.conf" |
+        grep -vE '^(listen|unix|dir|bucket|max-size|[a-z0-9-]*-file|sentinel|shard-member|members) = ' >"$T/conf"
     grep -q '^persistence = log+snapshots$' "$T/conf"
     start_server --config "$T/conf"
     export KV_PASSWORD='a secret'

@@ -27,25 +27,37 @@ static struct {
     uint64_t last_write;
     enum disk_health disk;
     int save_error, log_error;
-    bool log_fails, is_register_down, has_primary;
+    bool log_fails, is_register_down, has_primary, is_loading;
+    bool is_register_slow; /* it replies to reads, but no swap ends */
     /* Calls in flight: */
     member_on_status *queries[C + 1];
     bool register_calls[2]; /* a read and a swap */
     /* The effects: */
     struct membership stored; /* in the register */
     bool is_paused;
+    unsigned syncs, heartbeats, commit_saves, step_downs;
+    unsigned notified;         /* a bit for each node that was sent a request whose reply is ignored */
+    uint32_t query_timeout_ms; /* of the last request */
     int result;
     char text[ERROR_TEXT_BYTES];
+    char log[4096]; /* the lines since the last assert_log */
 } f;
 
 /* --- the host --- */
 
 static inline void ignore(struct member_host *host) { (void)host; }
-static inline void ignore_log(struct member_host *host, enum log_level level, const char *text)
+static inline void count_sync(struct member_host *host) { (void)host, f.syncs++; }
+static inline void count_heartbeat(struct member_host *host) { (void)host, f.heartbeats++; }
+static inline void count_commit_save(struct member_host *host) { (void)host, f.commit_saves++; }
+static inline void count_step_down(struct member_host *host) { (void)host, f.step_downs++; }
+static inline void record_log(struct member_host *host, enum log_level level, const char *text)
 {
-    (void)host, (void)level, (void)text;
+    const char *prefix = level == LOG_LEVEL_ERROR ? "error: " : level == LOG_LEVEL_WARNING ? "warning: " : "";
+    size_t len = strlen(f.log);
+    (void)host;
+    snprintf(f.log + len, sizeof f.log - len, "%s%s\n", prefix, text);
 }
-static inline bool is_loading(const struct member_host *host) { return (void)host, false; }
+static inline bool is_loading(const struct member_host *host) { return (void)host, f.is_loading; }
 static inline bool has_primary(const struct member_host *host) { return (void)host, f.has_primary; }
 static inline uint64_t last_write(const struct member_host *host) { return (void)host, f.last_write; }
 static inline enum disk_health disk_health(const struct member_host *host) { return (void)host, f.disk; }
@@ -61,8 +73,10 @@ static inline int become_primary(struct member_host *host, bool may_lose_writes,
 static inline bool query(struct member_host *host, const char *address, const struct status_request *request,
                          uint32_t timeout_ms, member_on_status *on_status)
 {
-    (void)host, (void)request, (void)timeout_ms;
+    (void)host, (void)request;
     int node = A + address[0] - 'a';
+    f.query_timeout_ms = timeout_ms;
+    f.notified |= on_status ? 0 : 1u << node;
     if (!on_status || f.queries[node])
         return false;
     f.queries[node] = on_status;
@@ -75,6 +89,8 @@ static inline bool call_register(struct member_host *host, uint32_t sentinel, ui
     (void)host, (void)sentinel;
     if (f.is_register_down)
         return false;
+    if (value && f.is_register_slow)
+        return true;
     if (value && expected == f.stored.config.version)
         f.stored = *value;
     f.register_calls[value != NULL] = true;
@@ -95,17 +111,17 @@ static inline bool find_replica(const struct member_host *host, uint64_t node, s
     return ret_replica->address;
 }
 
-static struct member_host host = {.save_committed = ignore,
-                                  .sync = ignore,
+static struct member_host host = {.save_committed = count_commit_save,
+                                  .sync = count_sync,
                                   .become_primary = become_primary,
-                                  .step_down = ignore,
+                                  .step_down = count_step_down,
                                   .membership_changed = ignore,
-                                  .heartbeat = ignore,
+                                  .heartbeat = count_heartbeat,
                                   .pause_clients = pause_clients,
                                   .query = query,
                                   .call_register = call_register,
                                   .admin_done = admin_done,
-                                  .log = ignore_log,
+                                  .log = record_log,
                                   .is_loading = is_loading,
                                   .has_primary = has_primary,
                                   .last_write = last_write,
@@ -113,6 +129,8 @@ static struct member_host host = {.save_committed = ignore,
                                   .find_replica = find_replica};
 
 /* --- the script --- */
+
+static inline void check_shard(void) { shard_check_invariants(&f.member.shard, SHARD_CHECK_ALL); }
 
 static inline void acknowledge(uint64_t node)
 {
@@ -122,6 +140,7 @@ static inline void acknowledge(uint64_t node)
     replica->ack_ms = f.now_ms;
     replica->ack.heartbeat_ms = f.now_ms - f.round_trip_ms;
     member_handle_ack(&f.member, &(struct sync_request){.node = node, .incarnation = 1}, &replica->ack, f.now_ms);
+    check_shard();
 }
 
 /* Completes the calls in flight, and runs one tick. */
@@ -131,11 +150,13 @@ static inline void tick(void)
     f.now_ms += SHARD_TICK_MS;
     if (member_begin_save(&f.member, &file))
         member_end_save(&f.member, &file, f.save_error, f.now_ms);
+    check_shard();
     for (uint64_t node = A; node <= C; node++) {
         member_on_status *on_status = f.queries[node];
         f.queries[node] = NULL;
         if (on_status)
             on_status(&f.member, f.statuses[node].node ? &f.statuses[node] : NULL, f.now_ms);
+        check_shard();
         if (f.replicas[node].address)
             acknowledge(node);
     }
@@ -146,8 +167,10 @@ static inline void tick(void)
         f.register_calls[is_swap] = false;
         member_handle_register_reply(&f.member, &(struct register_reply){.is_swap = is_swap, .membership = &value},
                                      f.now_ms);
+        check_shard();
     }
     member_tick(&f.member, f.log_fails, f.now_ms);
+    check_shard();
 }
 
 static inline void advance(int64_t ms)
@@ -198,12 +221,19 @@ static inline void assert_result(int error, const char *words)
     f.result = PENDING;
 }
 
+#define assert_log(expected)                                                                                           \
+    do {                                                                                                               \
+        assert_string_equal(f.log, expected);                                                                          \
+        f.log[0] = '\0';                                                                                               \
+    } while (0)
+
 static inline bool switch_over(uint64_t node) { return member_switch_over(&f.member, node, f.now_ms); }
 
 static inline void write_record(void)
 {
     f.last_write = f.member.shard.tail.index + 1;
     member_advance_log(&f.member, f.last_write, f.last_write, f.now_ms);
+    check_shard();
 }
 
 #endif

@@ -39,6 +39,13 @@ static void dump_value(FILE *out, const struct inode *inode)
     }
     for (uint64_t number = 0; (chunk = rope_next_chunk(&inode_ext(inode)->rope, number, &number)); number++)
         dump_chunk(out, number, chunk->bytes, chunk->length);
+
+    const struct cold *cold = inode_cold(inode);
+    for (size_t i = 0; cold && i < cold->count; i++) {
+        const struct cold_extent *extent = &cold->extents[i];
+        fprintf(out, " extent %" PRIu64 "+%u at %u of %" PRIx64 ":%u:%" PRIx64, extent->offset, extent->length,
+                extent->object_offset, extent->object->id, extent->object->length, extent->object->checksum);
+    }
 }
 
 static void dump_dir(FILE *out, const struct inode *inode)

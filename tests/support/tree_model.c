@@ -532,6 +532,10 @@ static int change_inode(struct model *model, const struct effect *effect, uint64
     case EFFECT_COPY:
         rc = change_range(model, inode, effect);
         break;
+    case EFFECT_UPLOADED:
+    case EFFECT_DOWNLOADED:
+        rc = check_file(inode); /* the model does not know where bytes are stored */
+        break;
     case EFFECT_ATTR:
         change_attributes(inode, effect);
         break;

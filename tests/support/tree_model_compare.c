@@ -48,7 +48,7 @@ static void compare_value(const struct inode *inode, const struct model_value *v
         assert_int_equal(sum, got);
     }
     assert_int_equal(at, value->len);
-    assert_true(inode_stored_bytes(inode) <= value->len + CHUNK_BYTES);
+    assert_true(inode_stored_bytes(inode) - inode_cold_bytes(inode) <= value->len + CHUNK_BYTES);
 }
 
 static void compare_xattrs(const struct inode *inode, const struct model_inode *expected)

@@ -6,6 +6,9 @@
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/file_counts.h"
 
+#include <stdlib.h>
+#include <sys/param.h>
+
 enum { PAGE = 64 };
 
 static void verify_name_order(const struct dir *dir)
@@ -135,8 +138,54 @@ static void verify_expiry_index(const struct expiry_index *index)
     CHECK(total == index->count);
 }
 
+/* Verifies the inode's extents, and appends the id of each one's object to `object_ids`. */
+static void verify_extents(const struct tree *tree, const struct inode *inode, struct buf *object_ids)
+{
+    const struct cold *cold = inode_cold(inode);
+    if (!cold)
+        return;
+    CHECK(inode_is_file(inode) && inode->flags & INODE_ROPE);
+    CHECK(cold->table == &tree->cold && cold->count > 0 && tree->cold.was_used);
+
+    uint64_t end = 0, bytes = 0;
+    for (const struct cold_extent *extent = cold->extents; extent < cold->extents + cold->count; extent++) {
+        CHECK(extent->offset >= end && extent->length > 0);
+        CHECK(radix_find(&tree->cold.objects, extent->object->id) == extent->object);
+        CHECK((uint64_t)extent->object_offset + extent->length <= extent->object->length);
+        CHECK(buf_append(object_ids, &extent->object->id, sizeof(uint64_t)) == 0);
+        end = extent->offset + extent->length;
+        bytes += extent->length;
+    }
+    CHECK(end <= inode_size(inode) && bytes == cold->bytes);
+}
+
+static int compare_ids(const void *a, const void *b)
+{
+    uint64_t one = *(const uint64_t *)a, other = *(const uint64_t *)b;
+    return (one > other) - (one < other);
+}
+
+/* Verifies that the table has exactly the objects in `object_ids`, with one reference for each occurrence. */
+static void verify_cold_table(const struct cold_table *table, struct buf *object_ids)
+{
+    uint64_t *ids = (void *)object_ids->data, objects = 0, bytes = 0;
+    size_t count = object_ids->len / sizeof *ids;
+    if (count)
+        qsort(ids, count, sizeof *ids, compare_ids);
+
+    for (size_t first = 0, end = 0; first < count; first = end, objects++) {
+        while (end < count && ids[end] == ids[first])
+            end++;
+        const struct cold_object *object = radix_find(&table->objects, ids[first]);
+        CHECK(object->references == end - first);
+        bytes += roundup(object->length, OBJECT_BLOCK_BYTES);
+    }
+    CHECK(objects == table->objects.count && bytes == table->bytes);
+}
+
 void tree_verify(const struct tree *tree)
 {
+    struct buf object_ids = {0};
     uint64_t count = 0, expiring = 0, expiring_dirs = 0, names = 0, entries = 0;
     file_counts_apply_deferred(tree);
     for (unsigned slot = 0; slot < SLOTS; slot++) {
@@ -147,6 +196,7 @@ void tree_verify(const struct tree *tree)
             CHECK(inode->id == id_make(slot, sequence));
             CHECK(sequence < in->next_sequence);
             verify_inode(tree, inode);
+            verify_extents(tree, inode, &object_ids);
             names += verify_names(inode);
             entries += inode_is_dir(inode) ? dir_count(inode_dir(inode)) : 0;
             expiring += (inode->flags & INODE_EXPIRES) != 0;
@@ -162,4 +212,6 @@ void tree_verify(const struct tree *tree)
     CHECK(expiring_dirs == tree->expiry.dirs.count);
     verify_expiry_index(&tree->expiry.files);
     verify_expiry_index(&tree->expiry.dirs);
+    verify_cold_table(&tree->cold, &object_ids);
+    buf_close(&object_ids);
 }

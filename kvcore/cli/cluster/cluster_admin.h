@@ -64,9 +64,10 @@ struct cluster_admin {
 struct node_view {
     char address[MEMBER_ADDRESS_BYTES];
     struct member_status status;
-    bool is_serving;  /* as the primary of a shard, or standalone */
-    bool is_loading;  /* loading its data; the fields below are then unknown */
-    bool has_log;     /* writes an AOF */
+    bool is_serving; /* as the primary of a shard, or standalone */
+    bool is_loading; /* loading its data; the fields below are then unknown */
+    bool has_log;    /* writes an AOF */
+    bool has_bucket;
     uint64_t node_id; /* identifies its data directory */
     uint64_t inodes, used_bytes, max_bytes;
     /* The `cluster` section of `info`; all zero if the node is in no cluster. */

@@ -202,6 +202,7 @@ static void parse_info(const struct kv_reply *info, struct node_view *view)
     view->sent_inodes = kv_reply_number(info, "cluster.sent_nodes");
     view->sent_bytes = kv_reply_number(info, "cluster.sent_bytes");
     view->failed_migration = kv_reply_number(info, "cluster.failed_move");
+    view->has_bucket = kv_reply_field(info, "bucket.location");
     view->purging = kv_reply_number(info, "cluster.sweeping");
     view->renames = kv_reply_number(info, "cluster.transfers");
     reply_text(info, "cluster.stage", view->stage, sizeof view->stage);

@@ -199,6 +199,10 @@ int cluster_check_without_map(struct cluster_admin *admin)
         return health_print(admin->cli, state.findings);
     }
     json_decref(state.findings);
+
+    struct errmsg outage;
+    if (health_explain_outage(admin->cli, &outage))
+        return cluster_fail(admin, -ENOENT, "%s", outage.text);
     return cluster_fail(admin, -ENOENT, "%s; if that command was interrupted, repeat it", error);
 }
 

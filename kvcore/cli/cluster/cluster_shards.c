@@ -424,6 +424,40 @@ int cluster_update_addresses(struct cluster_admin *admin, uint32_t shard, const 
     return rc;
 }
 
+/* Other checks report a node that is down, if it matters. */
+static int check_no_bucket(struct cluster_admin *admin, const char *addresses)
+{
+    char address[MEMBER_ADDRESS_BYTES];
+    struct node_view view;
+    while (addresses_next(&addresses, address))
+        if (query_when_loaded(admin, address, &view) == 0 && view.has_bucket)
+            return cluster_fail(admin, -ENOTSUP,
+                                "%s has a bucket, and only a store with one shard can have a bucket: raise max-size "
+                                "instead of adding a shard, or stop using the bucket first",
+                                address);
+    return 0;
+}
+
+/* Fails if the named shards would make the cluster larger than one shard, and any member has a bucket. */
+static int check_buckets(struct cluster_admin *admin, const struct map_shard *shards, uint32_t count)
+{
+    char members[CLUSTER_ADDRESSES_BYTES];
+    struct node_view primary;
+    uint32_t existing = admin->map ? admin->map->shard_count : 0;
+    int rc = 0;
+    for (uint32_t i = 0; rc == 0 && i < count && existing + count > 1; i++) {
+        if ((rc = find_named_primary(admin, &shards[i], &primary)) < 0 || number_in_map(admin, &primary))
+            continue;
+
+        cluster_list_members(&primary, members); /* the command need not name them all */
+        if ((rc = check_no_bucket(admin, shards[i].addresses)) == 0)
+            rc = check_no_bucket(admin, members);
+        if (rc == 0 && existing == 1) /* a larger cluster rejects the setting */
+            rc = check_no_bucket(admin, admin->map->shards[0].addresses);
+    }
+    return rc;
+}
+
 /* `is_first` is set for the shard with which the cluster is being created. */
 static int join_shard(struct cluster_admin *admin, uint32_t shard, bool is_first)
 {
@@ -532,6 +566,8 @@ int cluster_create(struct cluster_admin *admin, const struct map_shard *shards, 
     if (rc == 0)
         rc = check_shards(admin, shards, count, true);
     if (rc == 0)
+        rc = check_buckets(admin, shards, count);
+    if (rc == 0)
         rc = cluster_check_primary_copy(admin, &first);
     if (rc == 0 && !has_sentinels && (rc = cluster_bootstrap_sentinels(admin, shards, count)) == 0)
         rc = read_for_create(admin, &first);
@@ -605,6 +641,8 @@ int cluster_add(struct cluster_admin *admin, const struct map_shard *shards, uin
         rc = await_formation(admin, &shards[i]);
     if (rc == 0)
         rc = check_shards(admin, shards, count, false);
+    if (rc == 0)
+        rc = check_buckets(admin, shards, count);
     for (uint32_t i = 0; rc == 0 && admin->force && i < count; i++)
         rc = replace_lost(admin, &shards[i]);
     for (uint32_t i = 0; rc == 0 && i < count; i++)

@@ -7,6 +7,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/health.h"
 #include "kvcore/cli/common/key_args.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/suggest.h"
@@ -351,7 +352,11 @@ static int verb_check(struct cluster_admin *admin, const struct cluster_args *cm
 {
     char read_error[CLUSTER_ERROR_BYTES];
     int rc = open_read_only(admin, read_error);
+    struct errmsg outage;
     (void)cmdline;
+    bool lacks_node = (rc == -ECONNREFUSED || rc == -ETIMEDOUT) && admin->cli->address.other_count;
+    if (lacks_node && !admin->cli->address.by_sentinels && health_explain_outage(admin->cli, &outage))
+        return cluster_fail(admin, rc, "%s", outage.text);
     if (rc == -ENOENT && !admin->map)
         return cluster_check_without_map(admin);
     return rc < 0 ? rc : cluster_check(admin, read_error);
@@ -450,7 +455,7 @@ static void parse_options(struct cluster_args *cmdline)
     }
 }
 
-static _Noreturn void reject_verb(const struct args *args, const char *verb)
+[[noreturn]] static void reject_verb(const struct args *args, const char *verb)
 {
     static const struct {
         const char *redis, *here;

@@ -141,7 +141,7 @@ uint64_t memory_advice_write(FILE *out, const struct largest_entries *list, cons
         quote_name(out, file->key);
         fprintf(out,
                 " holds %s, and a file cannot be spread: split it into several files, or raise the shard's limit with "
-                "`kv config set maxmemory SIZE`",
+                "`kv config set --save maxmemory SIZE`",
                 progress_size(file->bytes).text);
         return bytes;
     }

@@ -114,7 +114,8 @@ static void append_duration(struct buf *out, uint64_t us)
 /* Lists the phases that took at least a tenth of the time, as in "recall:2.00s,disk:310.2ms". */
 static void append_phases(struct buf *out, const struct kv_reply *row)
 {
-    static const char *const names[] = {"recall_us", "migration_us", "replica_us", "disk_us", "run_us", "queue_us"};
+    static const char *const names[] = {"recall_us", "migration_us", "bucket_us", "replica_us",
+                                        "disk_us",   "run_us",       "queue_us"};
     for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
         uint64_t us = kv_reply_number(row, names[i]);
         if (!us || us < kv_reply_number(row, "duration_us") / 10)

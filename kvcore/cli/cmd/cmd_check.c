@@ -41,7 +41,9 @@ static void on_progress(struct log_progress *progress, uint64_t done_bytes, uint
 
 static void print_kind(const struct check_file *file)
 {
-    const char *size = progress_size(file->bytes).text;
+    const struct size_text formatted = progress_size(file->bytes);
+    const char *size = formatted.text;
+
     switch (file->kind) {
     case CHECK_SEGMENT:
         if (file->count)
@@ -205,6 +207,7 @@ static void print_result(struct check_run *check)
     struct recovery recovery;
     struct errmsg errmsg;
     bool starts = would_start(check, check->disk, &recovery, &errmsg);
+    size_t objects = starts ? recovery.tree->cold.objects.count : 0;
     uint64_t index;
     if (!starts)
         check->exit_code = cli_worst(check->exit_code, EXIT_NO);
@@ -212,13 +215,17 @@ static void print_result(struct check_run *check)
         if (log_truncate_index_of(check->names[i], &index))
             show_changes(check, check->names[i], starts ? recovery.tree : NULL);
     if (check->files)
-        output_json(json_pack("{s:s,s:o,s:b,s:s}", "directory", check->path, "files", check->files, "starts", starts,
-                              "report", starts ? recovery.report : errmsg.text));
+        output_json(json_pack("{s:s,s:o,s:b,s:s,s:I}", "directory", check->path, "files", check->files, "starts",
+                              starts, "report", starts ? recovery.report : errmsg.text, "unchecked_objects",
+                              (json_int_t)objects));
     else if (starts)
         printf("%s: a store can start from it: up to record %" PRIu64 ", %" PRIu64 " inodes%s%s\n", check->path,
                recovery.index, recovery.tree->inode_count, recovery.report[0] ? "; " : "", recovery.report);
     else
         output_line("%s: a store cannot start from it: %s", check->path, errmsg.text);
+    if (objects && !check->files)
+        printf("%s: its files refer to %zu %s in a bucket, which this command does not check\n", check->path, objects,
+               objects == 1 ? "object" : "objects");
     if (starts)
         tree_free(recovery.tree);
 }
@@ -280,6 +287,10 @@ static int repair_directory(struct check_run *check, const char *out)
     if (!check->cli->json)
         printf("%s: written; a store can start from it: up to record %" PRIu64 ", %" PRIu64 " inodes\n", out,
                recovery.index, recovery.tree->inode_count);
+    if (recovery.tree->cold.objects.count)
+        cli_error(check->cli,
+                  "warning: the copy shares the original's bucket, and deletes the objects that it does not know; "
+                  "never start both");
     tree_free(recovery.tree);
     return EXIT_OK;
 }

@@ -31,6 +31,8 @@ struct du {
     struct du_row parts[SPREAD_DIRS_MAX]; /* sums over the shards, for each of the map's spread directories */
     json_t *limits;                       /* the rows of limits_add_rows at or below the prefix */
     json_int_t limits_omitted;
+    json_t *bounds; /* the use of max-size and of maxmemory, or NULL unless a primary has a bucket */
+    bool has_bucket;
     struct progress progress;
 };
 
@@ -177,6 +179,25 @@ static void fetch_limits(struct du *du)
     json_decref(info);
 }
 
+/* The sizes include the bytes in a bucket, so such a store shows both of its bounds. Several shards have no bucket. */
+static void fetch_bounds(struct du *du)
+{
+    if (du->map && du->map->shard_count > 1)
+        return;
+    const struct kv_reply *reply = cli_call(du->cli, &(struct kv_request){.op = KV_OP_INFO});
+    if (reply->error)
+        return; /* fetch_limits has reported a failure of `info` */
+
+    json_t *info = target_reply_json(reply);
+    du->has_bucket = row_text(info, "bucket.state")[0];
+    if (row_number(info, "bucket.max_size_bytes") > 0)
+        du->bounds = json_pack("{sIsIsIsI}", "size_bytes", row_integer(info, "bucket.size_bytes"), "max_size_bytes",
+                               row_integer(info, "bucket.max_size_bytes"), "memory_bytes",
+                               row_integer(info, "memory.used_bytes"), "max_memory_bytes",
+                               row_integer(info, "memory.max_bytes"));
+    json_decref(info);
+}
+
 /* Unlinked files have no key, so the walk misses them. A user without the permission `monitor` gets no warning. */
 static void warn_of_held_files(const struct du *du)
 {
@@ -209,6 +230,8 @@ static void print_json(const struct du *du)
     json_object_set_new(total, "entries", entries);
     json_object_set(total, "limits", du->limits);
     json_object_set_new(total, "limits_omitted", json_integer(du->limits_omitted));
+    if (du->bounds)
+        json_object_set(total, "store", du->bounds);
     output_json(total);
 }
 
@@ -229,9 +252,15 @@ static void print_limits(const json_t *limits)
                row_number(row, "rejected"), row_text(row, "directory"));
 }
 
+static void print_bound(const json_t *bounds, const char *used, const char *max, const char *title)
+{
+    printf("%10s  %10s  %s\n", progress_size((uint64_t)row_integer(bounds, used)).text,
+           progress_size((uint64_t)row_integer(bounds, max)).text, title);
+}
+
 static void print_table(const struct du *du)
 {
-    printf("%10s  %6s  %10s  %s\n", "MEMORY", "SHARE", "KEYS", "KEY");
+    printf("%10s  %6s  %10s  %s\n", du->has_bucket ? "SIZE" : "MEMORY", "SHARE", "KEYS", "KEY");
     for (size_t i = 0; i < row_count(du); i++) {
         print_numbers(du, &rows_of(du)[i]);
         output_name(stdout, bytes_of(rows_of(du)[i].key), true);
@@ -239,6 +268,13 @@ static void print_table(const struct du *du)
     }
     print_numbers(du, &du->total);
     puts("(total)");
+
+    if (du->bounds) {
+        printf("\n%10s  %10s  %s\n", "USED", "LIMIT", "WHOLE STORE");
+        print_bound(du->bounds, "size_bytes", "max_size_bytes", "memory and bucket (max-size)");
+        print_bound(du->bounds, "memory_bytes", "max_memory_bytes", "memory (maxmemory)");
+    }
+
     print_limits(du->limits);
     if (du->limits_omitted)
         printf("and %lld more; run `kv du DIRECTORY` to see a directory's limit\n", du->limits_omitted);
@@ -266,11 +302,13 @@ int run_du(struct cli *cli, int argc, char **argv)
     keep_largest(&du, du.limit);
     if (exit_code == EXIT_OK) {
         fetch_limits(&du);
+        fetch_bounds(&du);
         (cli->json ? print_json : print_table)(&du);
         if (!du.prefix[0])
             warn_of_held_files(&du);
     }
     json_decref(du.limits);
+    json_decref(du.bounds);
     keep_largest(&du, 0);
     buf_close(&du.rows);
     slot_map_free(du.map);

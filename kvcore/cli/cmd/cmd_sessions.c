@@ -24,13 +24,16 @@ static uint32_t count_rows(const struct kv_reply *reply)
     return rows;
 }
 
+/* Scripts count the table's columns, so newer fields appear only in JSON. */
+static bool is_column(const char *field) { return strcmp(field, "credentials") != 0 && strcmp(field, "release") != 0; }
+
 /* Adds the rows of a reply, with an extra `server` column unless `server` is "". */
 static void add_rows(struct rows *rows, const struct cli *cli, const struct kv_reply *reply, const char *server)
 {
     const struct kv_field column = {.name = "server", .text = bytes_of(server)};
     struct buf fields = {0};
     for (size_t i = 0; i < reply->count; i++) {
-        if (cli->json || strcmp(reply->fields[i].name, "credentials") != 0) /* scripts count the table's columns */
+        if (cli->json || is_column(reply->fields[i].name))
             CHECK(buf_append(&fields, &reply->fields[i], sizeof column) == 0);
         if (*server && (i + 1 == reply->count || reply->fields[i + 1].starts_row))
             CHECK(buf_append(&fields, &column, sizeof column) == 0);

@@ -124,6 +124,8 @@ static const char *action_of(const struct effect *effect)
     case EFFECT_RESTORE_TIMES:
     case EFFECT_ALIGN:
     case EFFECT_SLOT_OWNERSHIP:
+    case EFFECT_UPLOADED:
+    case EFFECT_DOWNLOADED:
         break;
     }
     return NULL;

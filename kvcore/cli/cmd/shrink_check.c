@@ -61,6 +61,13 @@ static bool query_primary(struct config_run *run, size_t index, struct shrink_no
                                      .before.max_bytes = kv_reply_number(info, "memory.max_bytes")};
     shrink_estimate_set_policy(&ret_node->before, reply_text(info, "memory.policy", policy, sizeof policy));
     ret_node->after = ret_node->before;
+
+    uint64_t size_bytes = kv_reply_number(info, "bucket.size_bytes");
+    uint64_t unmovable_bytes = kv_reply_number(info, "bucket.unmovable_bytes");
+    if (size_bytes > unmovable_bytes) {
+        ret_node->stored_bytes = size_bytes;
+        ret_node->movable_bytes = size_bytes - unmovable_bytes;
+    }
     return true;
 }
 

@@ -23,7 +23,8 @@ void shrink_estimate_set_policy(struct shrink_settings *settings, const char *po
 uint64_t shrink_estimate_bytes(const struct shrink_node *node)
 {
     const struct shrink_settings *before = &node->before, *after = &node->after;
-    if (!after->max_bytes || node->stored_bytes <= after->max_bytes)
+    uint64_t resident_bytes = node->stored_bytes - node->movable_bytes;
+    if (!after->max_bytes || resident_bytes <= after->max_bytes)
         return 0;
     if (after->scope == SHRINK_NO_FILES)
         return 0;
@@ -34,7 +35,9 @@ uint64_t shrink_estimate_bytes(const struct shrink_node *node)
     if (after->max_bytes >= before->max_bytes && after->scope <= before->scope)
         return 0;
 
-    return node->stored_bytes - after->max_bytes;
+    /* An entry is evicted whole, so the same share of the movable bytes may be evicted too. */
+    uint64_t excess_bytes = resident_bytes - after->max_bytes;
+    return excess_bytes + (uint64_t)((double)excess_bytes / (double)resident_bytes * (double)node->movable_bytes);
 }
 
 bool shrink_estimate_needs_warning(uint64_t stored_bytes, uint64_t evicted_bytes)

@@ -6,7 +6,6 @@
 #ifndef KV_CLI_CMD_SHRINK_ESTIMATE_H
 #define KV_CLI_CMD_SHRINK_ESTIMATE_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 /* The files that a policy may evict. Each value includes the files of those before it. */
@@ -20,6 +19,7 @@ struct shrink_settings {
 /* The primary of one shard. */
 struct shrink_node {
     uint64_t stored_bytes;
+    uint64_t movable_bytes; /* the part of that which is in a bucket, or can move there */
     bool has_expiring_files;
     struct shrink_settings before, after;
 };

@@ -6,7 +6,6 @@
 #include <errno.h>
 #include <poll.h>
 #include <signal.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -162,7 +161,7 @@ static void handle_late_signals(int fd, int64_t kill_ms)
 }
 
 /* Runs the relay, with all signals blocked. kv sends the number of each of its signals as the value of a SIGRTMIN. */
-static _Noreturn void relay_signals(pid_t parent, pid_t supervisor)
+[[noreturn]] static void relay_signals(pid_t parent, pid_t supervisor)
 {
     int64_t ignored_until_ms[NSIG] = {0};
     sigset_t requests, requested;
@@ -241,7 +240,7 @@ void supervisor_signal(const struct supervisor *supervisor, int number)
 
 int supervisor_share_fd(const struct supervisor *supervisor, int fd)
 {
-    _Alignas(struct cmsghdr) char control[CMSG_SPACE(sizeof fd)] = {0};
+    alignas(struct cmsghdr) char control[CMSG_SPACE(sizeof fd)] = {0};
     struct supervisor_message message = {0};
     struct iovec data = {&message, sizeof message};
     struct msghdr header = {

@@ -52,7 +52,7 @@ const char *args_value(const struct args *args, int index);
 int64_t args_integer(const struct args *args, const char *name, const char *text, int64_t min, int64_t max);
 int64_t args_duration_ms(const struct args *args, const char *text);
 
-void args_fail(const struct args *args, const char *format, ...) __attribute__((format(printf, 2, 3), noreturn));
+[[noreturn]] void args_fail(const struct args *args, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 /* Strips trailing slashes from a directory key, in place. "/" becomes "", which is the root. */
 char *args_directory(char *key);

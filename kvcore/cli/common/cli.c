@@ -8,6 +8,7 @@
 #include "kvcore/cli/common/key_hint.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/client/address_cache.h"
+#include "kvcore/topology/lost_host.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -25,8 +26,7 @@ int cli_locate(struct cli *cli, const char *store, const char *source)
         return EXIT_USAGE;
     }
     const char *at = strrchr(store, '@'); /* messages omit the part before it, which may hold a password */
-    bool needs_name = strcmp(cli->command->name, "sentinel") != 0 && strcmp(cli->command->name, "cluster") != 0 &&
-                      strcmp(cli->command->name, "top") != 0;
+    bool needs_name = !(cli->command->flags & CMD_OPTIONAL_NAME);
     int rc = needs_name ? address_parse(store, &cli->address, &errmsg)
                         : address_parse_optional_name(store, &cli->address, &errmsg);
     if (rc < 0) {
@@ -101,29 +101,6 @@ static bool is_node_op(enum kv_op op)
     }
 }
 
-/* Returns whether the command writes no data. Its requests are then safe to resend, so it needs no resumable session,
- * which every member of the shard would have to log. */
-static bool is_read_only(const struct command *command)
-{
-    static const char *const readers[] = {"get",      "exists",  "getrange", "mget",   "ttl",      "ls",    "tree",
-                                          "du",       "stat",    "readlink", "export", "dump",     "locks", "watch",
-                                          "sync",     "bench",   "failover", "forget", "sentinel", "info",  "clients",
-                                          "snapshot", "slowlog", "prefixes", "keys"};
-    for (size_t i = 0; i < sizeof readers / sizeof readers[0]; i++)
-        if (strcmp(command->name, readers[i]) == 0)
-            return true;
-    return false;
-}
-
-/* Returns whether the command continues after a broken connection even to a standalone node. Other commands save the
- * round trip and the two log records of a resumable session there. */
-static bool resumes_at_any_node(const struct command *command)
-{
-    const char *name = command->name;
-    return strcmp(name, "import") == 0 || strcmp(name, "load") == 0 || strcmp(name, "mset") == 0 ||
-           strcmp(name, "setrange") == 0;
-}
-
 /* A request about one node or shard must not reach another shard of the cluster. It gets a read-only copy of the cache
  * without the cluster's id, so a cached node must report the shard's id. `info` also serves to find the whole store. */
 static struct address_cache *select_address_cache(const struct cli *cli, enum kv_op op)
@@ -147,8 +124,9 @@ struct client_options cli_client_options(const struct cli *cli, enum kv_op op)
         .fail_fast = true,
         .probes_protocol = true,
         .while_loading = kv_op_info(op)->flags & KV_OP_L,
-        .resumable_in_shard = !cli->replica && !is_node_op(op) && !is_read_only(cli->command),
-        .resumable_at_node = !cli->replica && resumes_at_any_node(cli->command),
+        .resumable_in_shard = !cli->replica && !is_node_op(op) && !(cli->command->flags & CMD_READ_ONLY),
+        .resumable_at_node = !cli->replica && cli->command->flags & CMD_ALWAYS_RESUMES,
+        .sends_release = op == KV_OP_CLIENTS || op == KV_OP_WATCH,
         .from_replica = cli->replica,
         .this_node = is_node_op(op),
         .address_cache = select_address_cache(cli, op),
@@ -312,11 +290,14 @@ int cli_check_pair(struct cli *cli, const char *key, const char *to, const struc
         diagnose_connect_failure(cli, reply->text);
         return EXIT_UNREACHABLE;
     }
+
     struct kv_reply failed = *reply; /* a copy, because the diagnosis may send further requests */
     fprintf(stderr, "kv: %s", cli->command->name);
     print_keys(key, to);
     fputs(": ", stderr);
     print_cause(cli, key, to, &failed);
+
+    /* Only one line of advice is printed, so each later rule replaces the more general advice before it. */
     const char *advice = failed.error == KV_READONLY && !cli->replica
                              ? NULL /* the server's text has the advice */
                              : diagnose_error_advice(cli->last_op, key, failed.error);
@@ -329,18 +310,21 @@ int cli_check_pair(struct cli *cli, const char *key, const char *to, const struc
         advice = NULL;
     if (failed.error == -EXDEV && to && cli->client && client_map(cli->client))
         advice = diagnose_error_exdev(client_map(cli->client), cli->last_op, cli->last_options, key, to);
+
     bool lacks_primary = failed.error == -ETIMEDOUT && cli->client && client_lacks_primary(cli->client);
     if (lacks_primary)
-        advice = cli_in_cluster(cli) ? CLI_SHARD_DOWN
-                                     : "no primary responds: start the members and sentinels that are down; kv "
-                                       "replicas shows the members. In a store without sentinels, replace a lost "
-                                       "primary with kv -s kv://REPLICA promote";
+        advice = cli_in_cluster(cli)
+                     ? CLI_SHARD_DOWN
+                     : "no primary responds: start the members and sentinels that are down; kv "
+                       "replicas shows the members. In a store without sentinels, replace a lost "
+                       "primary with kv -s kv://REPLICA promote. If most hosts are lost, " LOST_HOST_RESTORE;
     if (failed.error == -ETIMEDOUT && cli->client && client_has_rejected_cluster(cli->client))
         advice = "use kv:// instead of kv+hash://";
     if ((failed.error == -ETIMEDOUT || failed.error == -ENXIO) && cli->address.by_sentinels)
         advice = is_for_sentinels(cli->last_op)
                      ? NULL
                      : "`kv sentinel status` shows what the sentinels monitor and what they are waiting for";
+
     if (cli->is_from_mount && (failed.error == KV_NOAUTH || failed.error == KV_TLS))
         fputs("kv: a path needs your own password and certificates; kv does not use those of the mount\n", stderr);
     if (advice)

@@ -30,6 +30,37 @@ static inline bool cli_is_unreachable(int error)
 struct cli;
 struct mount_path;
 
+enum command_flag {
+    /* Which operands are keys (key_args.h). */
+    CMD_FIRST_KEY = 1 << 0,
+    CMD_ALL_KEYS = 1 << 1,
+    CMD_PAIRS = 1 << 2,         /* with CMD_ALL_KEYS: only every second operand */
+    CMD_RESOLVES_KEYS = 1 << 3, /* the keys have no fixed positions, so the command calls key_args_resolve itself */
+
+    /* What the command does with its keys. */
+    CMD_EXISTING = 1 << 4,      /* expects them to exist */
+    CMD_REMOVES_NAMES = 1 << 5, /* acts on the last component of a path itself */
+    CMD_EXPIRES = 1 << 6,       /* removes them, now or later */
+
+    /* A path outside all mounts gives the command's exit code for any invalid key, which is normally EXIT_FAILED. */
+    CMD_BAD_KEY_EXITS_USAGE = 1 << 7,
+    CMD_BAD_KEY_EXITS_NO = 1 << 8,
+
+    /* Writes no data. Its requests are then safe to resend, so it needs no resumable session, which every member of the
+     * shard would have to log. */
+    CMD_READ_ONLY = 1 << 9,
+    /* Continues after a broken connection even to a standalone node. Other commands save the round trip and the two log
+     * records of a resumable session there. */
+    CMD_ALWAYS_RESUMES = 1 << 10,
+    CMD_OPTIONAL_NAME = 1 << 11, /* accepts a kv+sentinel:// address without /NAME */
+    CMD_NO_STORE = 1 << 12,      /* does not use the store that the global options select */
+
+    /* The command opens its own connections, which these global options do not reach. */
+    CMD_IGNORES_DURABILITY = 1 << 13,
+    CMD_IGNORES_TIMEOUT = 1 << 14,
+    CMD_IGNORES_REPLICA = 1 << 15,
+};
+
 /* An entry of the command table in kv.c. */
 struct command {
     const char *name;
@@ -37,6 +68,7 @@ struct command {
     const char *summary;
     const char *help; /* details and options; may be NULL */
     int (*run)(struct cli *cli, int argc, char **argv);
+    unsigned flags; /* mask of enum command_flag */
 };
 
 struct cli {

@@ -4,6 +4,7 @@
 #include "kvcore/cli/common/datadir.h"
 #include "kvcore/cli/common/mount_path.h"
 #include "kvcore/os/socket_path.h"
+#include "kvcore/topology/lost_host.h"
 
 #include <limits.h>
 #include <stdio.h>
@@ -160,6 +161,8 @@ void diagnose_connect_failure(const struct cli *cli, const char *message)
         fprintf(stderr, "kv: start that node: with kv+hash:// no other node has its keys\n");
     else if (cli_in_cluster(cli))
         fprintf(stderr, "kv: " CLI_SHARD_DOWN "\n");
+    else if (address->other_count)
+        fprintf(stderr, "kv: start kvcored on these hosts; if they are lost, " LOST_HOST_RESTORE "\n");
     else
         fprintf(stderr, "kv: start a store with kvcored, or name another with -s or $KV_STORE\n");
     if (cli->store_source[0] == '$' || cli->store_source[0] == '/')

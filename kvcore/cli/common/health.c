@@ -36,8 +36,10 @@ static void on_status(void *user, json_t *status)
 json_t *health_collect(struct cli *cli, enum findings_view view, const struct slot_map *map, json_t *rows)
 {
     bool is_whole_cluster = map || strcmp(cli->address.monitor, CLUSTER_REGISTER) == 0;
-    struct health_run run = {.cli = cli,
-                             .check = {.view = view, .shard = is_whole_cluster ? "" : cli->address.monitor}};
+    struct health_run run = {
+        .cli = cli,
+        .check = {
+            .view = view, .shard = is_whole_cluster ? "" : cli->address.monitor, .advice = rows, .folds = !cli->json}};
     const struct collector_options options = {.name = "kv",
                                               .interval_ms = INTERVAL_MS,
                                               .wait_ms = REPLY_TIMEOUT_MS,
@@ -47,9 +49,24 @@ json_t *health_collect(struct cli *cli, enum findings_view view, const struct sl
     CHECK(collector_new(cli->loop, &cli->address, &options, &run.collector) == 0);
     while (!run.rows)
         cli_wait(cli);
+    json_array_clear(rows);
     json_array_extend(rows, run.rows);
     json_decref(run.rows);
     return run.status;
+}
+
+bool health_explain_outage(struct cli *cli, struct errmsg *ret_text)
+{
+    json_t *rows = json_array(), *status = health_collect(cli, VIEW_CLUSTER_CHECK, NULL, rows);
+    const char *kind = row_is(status, "error", "") ? "not-serving" : "hosts-down";
+    const json_t *finding = row_find(json_object_get(status, "findings"), "kind", kind);
+    bool is_found = finding;
+    if (is_found)
+        errmsg_set(ret_text, 0, "%s %s", row_text(finding, "text"), row_text(finding, "remedy"));
+
+    json_decref(status);
+    json_decref(rows);
+    return is_found;
 }
 
 int health_print(const struct cli *cli, json_t *rows)

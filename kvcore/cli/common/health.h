@@ -7,9 +7,14 @@
 
 struct slot_map;
 
-/* Polls the store at cli->address until its findings are final, and appends them to `rows`. `map` may be NULL. Returns
- * the last status, which the caller frees. */
+/* Polls the store at cli->address until its findings are final, and adds them to `rows`, which may have the
+ * sentinels' own. Without --json, one row stands for a cause and its consequences. `map` may be NULL. Returns the last
+ * status, which the caller frees. */
 json_t *health_collect(struct cli *cli, enum findings_view view, const struct slot_map *map, json_t *rows);
+
+/* For a command that has found no sentinels or no slot map. Returns true and the finding if the reason is that the
+ * store has not formed, or that none of its members replies. */
+bool health_explain_outage(struct cli *cli, struct errmsg *ret_text);
 
 /* Prints and frees the rows of a check. Returns EXIT_NO if one is a fault or a danger, and otherwise EXIT_OK. */
 int health_print(const struct cli *cli, json_t *rows);

@@ -7,64 +7,10 @@
 
 #include <stdlib.h>
 
-enum {
-    FIRST = 1,          /* the first operand is a key */
-    ALL = 2,            /* all operands are keys */
-    PAIRS = 4,          /* with ALL: only every second one */
-    EXISTING = 8,       /* the keys are expected to exist */
-    REMOVES_NAMES = 16, /* acts on the last component of a path itself */
-    EXPIRES = 32,       /* removes the keys, now or later */
-};
-
-/* A command without flags calls key_args_resolve itself. */
-static const struct key_command {
-    const char *name;
-    unsigned flags;
-} key_commands[] = {
-    {"get", FIRST | EXISTING},
-    {"set", FIRST},
-    {"del", ALL | EXISTING | REMOVES_NAMES},
-    {"exists", ALL | EXISTING},
-    {"append", FIRST},
-    {"incr", FIRST},
-    {"decr", FIRST},
-    {"getrange", FIRST | EXISTING},
-    {"setrange", FIRST},
-    {"mget", ALL | EXISTING},
-    {"mset", ALL | PAIRS},
-    {"ls", FIRST | EXISTING},
-    {"tree", FIRST | EXISTING},
-    {"du", FIRST | EXISTING},
-    {"stat", FIRST | EXISTING},
-    {"watch", ALL | EXISTING},
-    {"mkdir", ALL},
-    {"rmdir", ALL | EXISTING | REMOVES_NAMES},
-    {"rm", ALL | EXISTING | REMOVES_NAMES},
-    {"mv", ALL | REMOVES_NAMES},
-    {"readlink", FIRST | EXISTING},
-    {"expire", FIRST | EXISTING | EXPIRES},
-    {"ttl", FIRST | EXISTING},
-    {"persist", FIRST | EXISTING},
-    {"policy", FIRST | EXISTING},
-    {"locks", FIRST | EXISTING},
-    {"keys", 0},
-    {"ln", 0},
-    {"lock", 0},
-    {"import", 0},
-    {"export", 0},
-    {"cluster", 0},
-    {"top", 0},
-};
-
-static const struct key_command *find_command(const struct command *command)
+bool key_args_selects_store(const struct command *command)
 {
-    for (size_t i = 0; i < sizeof key_commands / sizeof key_commands[0]; i++)
-        if (strcmp(key_commands[i].name, command->name) == 0)
-            return &key_commands[i];
-    return NULL;
+    return command->flags & (CMD_FIRST_KEY | CMD_ALL_KEYS | CMD_RESOLVES_KEYS);
 }
-
-bool key_args_selects_store(const struct command *command) { return find_command(command); }
 
 static bool is_path(const char *operand) { return operand[0] == '/' && operand[strspn(operand, "/")]; }
 
@@ -93,8 +39,9 @@ static void find_mount(const struct cli *cli, const char *path, struct mount_pat
     cli_error(cli, "%s%s", errmsg.text, rc == -ENOENT ? "; if you mean a key, omit the leading slash" : "");
     if (rc == -ENOENT)
         key_hint_print_path(cli, path);
-    const char *name = cli->command->name; /* each command exits as for any invalid key */
-    exit(strcmp(name, "cluster") == 0 ? EXIT_USAGE : strcmp(name, "watch") == 0 ? EXIT_NO : EXIT_FAILED);
+
+    unsigned flags = cli->command->flags;
+    exit(flags & CMD_BAD_KEY_EXITS_USAGE ? EXIT_USAGE : flags & CMD_BAD_KEY_EXITS_NO ? EXIT_NO : EXIT_FAILED);
 }
 
 static void select_store(struct cli *cli, const struct mount_path *mount, bool has_plain_keys)
@@ -108,18 +55,21 @@ void key_args_resolve(struct cli *cli, char **operands, int count, int step)
 {
     struct mount_path mount;
     bool has_paths = false;
-    unsigned flags = find_command(cli->command)->flags;
+    unsigned flags = cli->command->flags;
+
+    /* Collect the plain keys first, because the next step turns the paths into keys too. */
     char **plain_keys = calloc((size_t)count + 1, sizeof *plain_keys);
     CHECK(plain_keys);
     int plain_count = 0;
     for (int i = 0; i < count; i += step)
         if (!is_path(operands[i]))
             plain_keys[plain_count++] = operands[i];
+
     for (int i = 0; i < count; i += step) {
         if (!is_path(operands[i]))
             continue;
         find_mount(cli, operands[i], &mount);
-        if ((mount.is_mountpoint || mount.is_alias) && flags & REMOVES_NAMES) {
+        if ((mount.is_mountpoint || mount.is_alias) && flags & CMD_REMOVES_NAMES) {
             cli_error(cli, "cannot remove or rename '%s', which %s", operands[i],
                       mount.is_mountpoint ? "is a mount point; name the keys in it"
                                           : "ends with a dot or a local symbolic link; use the key's own path");
@@ -131,25 +81,28 @@ void key_args_resolve(struct cli *cli, char **operands, int count, int step)
     }
     if (!has_paths)
         select_store(cli, NULL, true);
+
     for (int i = 0; i < plain_count; i++)
         if (key_hint_print_absolute(cli, plain_keys[i]) || key_hint_print_dots(cli, plain_keys[i]) ||
             key_hint_print_path(cli, plain_keys[i]))
             break;
-    const struct key_usage usage = {.expects_existing = flags & EXISTING, .removes = flags & (REMOVES_NAMES | EXPIRES)};
+    const struct key_usage usage = {.expects_existing = flags & CMD_EXISTING,
+                                    .removes = flags & (CMD_REMOVES_NAMES | CMD_EXPIRES)};
     key_ambiguity_check(cli, plain_keys, plain_count, usage);
     free(plain_keys);
 }
 
 void key_args_finish(struct cli *cli, char **operands, int count)
 {
-    const struct key_command *command = find_command(cli->command);
-    if (!command || !command->flags)
+    unsigned flags = cli->command->flags;
+    if (!(flags & (CMD_FIRST_KEY | CMD_ALL_KEYS)))
         return;
-    int key_count = command->flags & ALL || !count ? count : 1, suspect = 0;
+
+    int key_count = flags & CMD_ALL_KEYS || !count ? count : 1, suspect = 0;
     while (suspect < key_count - 1 && !key_hint_is_pattern(operands[suspect]))
         suspect++;
     const char *typed = count ? operands[suspect] : NULL;
-    key_args_resolve(cli, operands, key_count, command->flags & PAIRS ? 2 : 1);
-    if (typed && command->flags & EXISTING)
+    key_args_resolve(cli, operands, key_count, flags & CMD_PAIRS ? 2 : 1);
+    if (typed && flags & CMD_EXISTING)
         key_hint_print(cli, typed, operands[suspect]);
 }

@@ -21,7 +21,7 @@ bool key_hint_is_pattern(const char *text)
 
 struct cli key_hint_probe(const struct cli *cli)
 {
-    static const struct command reader = {.name = "stat"};
+    static const struct command reader = {.name = "stat", .flags = CMD_READ_ONLY};
     struct cli probe = *cli;
     probe.command = &reader;
     probe.client = NULL;

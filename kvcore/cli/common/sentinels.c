@@ -1,7 +1,9 @@
 #include "kvcore/cli/common/sentinels.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/cli/common/health.h"
 #include "kvcore/cli/common/rows.h"
+#include "kvcore/topology/lost_host.h"
 #include "kvcore/topology/register_value.h"
 #include "kvcore/topology/slot_map.h"
 
@@ -84,8 +86,13 @@ static int discover_from_node(struct cli *cli, enum sentinels_scope scope)
     }
     if (info->error == -ECONNREFUSED && is_default)
         return use_local_sentinel(cli, "no node responds at the default address");
-    if (info->error)
-        return cli_check(cli, NULL, info);
+    if (info->error) {
+        bool may_be_lost = info->error == -ETIMEDOUT && cli->address.other_count;
+        int exit_code = cli_check(cli, NULL, info);
+        if (may_be_lost)
+            cli_error(cli, "start kvcored on these hosts; if they are lost, " LOST_HOST_RESTORE);
+        return exit_code;
+    }
     struct bytes list = kv_reply_text(info, "replication.sentinels");
     struct bytes name = kv_reply_text(info, "replication.monitor");
     /* copies, because the next call invalidates the reply */
@@ -100,6 +107,12 @@ static int discover_from_node(struct cli *cli, enum sentinels_scope scope)
         return use_map(cli);
     if (is_default)
         return use_local_sentinel(cli, "no sentinel monitors the node on this host");
+
+    struct errmsg outage;
+    if (health_explain_outage(cli, &outage)) {
+        cli_error(cli, "%s", outage.text);
+        return EXIT_NO;
+    }
     cli_error(cli,
               "no sentinels monitor %s; see kvsentinel(8) to set them up. If some are running, name them: -s " SCHEME
               "HOST,HOST,HOST. To check a single server, use `kv ready`",

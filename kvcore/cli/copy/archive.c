@@ -32,7 +32,9 @@
 #define ENTRY_LAST     CONTROL_DIR_NAME "/end"
 #define FLAG_TRANSIENT "transient" /* a file flag, because an older `kv load` would try to set an xattr, and fail */
 #define FLAG_ENTRY     "entry"
+#define FLAG_SOCKET    "socket" /* on a FIFO, because tar has no type for a socket */
 #define XATTR_EXPIRES  "user.kv.expires"
+#define XATTR_PACKED   "user.kv.packed"
 
 enum { FORMAT_VERSION = 1, BLOCK_BYTES = 65536, META_TEXT_BYTES = 128 };
 
@@ -83,10 +85,21 @@ static void set_times(struct archive_entry *entry, const struct copy_item *item)
     archive_entry_set_atime(entry, atime.tv_sec, atime.tv_nsec);
 }
 
+static void set_packed_xattrs(struct archive_entry *entry, const struct copy_item *item)
+{
+    struct buf packed = {0};
+    CHECK(archive_xattrs_pack(item, &packed) == 0);
+    archive_entry_xattr_add_entry(entry, XATTR_PACKED, packed.data, packed.len);
+    buf_close(&packed);
+}
+
 static void set_xattrs(struct archive_entry *entry, const struct copy_item *item)
 {
     char text[XATTR_NAME_BYTES_MAX + 1];
-    for (size_t i = 0; i < item->xattr_count; i++) {
+    bool is_packed = archive_xattrs_need_packing(item);
+    if (is_packed)
+        set_packed_xattrs(entry, item);
+    for (size_t i = 0; !is_packed && i < item->xattr_count; i++) {
         const struct item_xattr *xattr = &item->xattrs[i];
         snprintf(text, sizeof text, "%.*s", (int)xattr->name.len, xattr->name.data);
         archive_entry_xattr_add_entry(entry, text, xattr->value.data, xattr->value.len);
@@ -127,6 +140,10 @@ static int archive_make(struct item_sink *sink, const struct copy_item *item)
         archive_entry_copy_fflags_text(entry, FLAG_TRANSIENT);
     else if (item->is_entry)
         archive_entry_copy_fflags_text(entry, FLAG_ENTRY);
+    if (S_ISSOCK(item->mode)) {
+        archive_entry_set_filetype(entry, AE_IFIFO);
+        archive_entry_copy_fflags_text(entry, FLAG_SOCKET);
+    }
     set_xattrs(entry, item);
     set_holes(entry, item);
     int rc = is_error(archive_write_header(to->archive, entry)) ? write_failed(to) : 0;
@@ -243,8 +260,8 @@ struct source_archive {
     struct archive *archive;
     struct archive_entry *entry; /* the current item's entry; owned by libarchive */
     struct buf xattrs;           /* array of struct item_xattr, for the current item */
-    char name[KEY_BYTES_MAX + 2];
-    char link[KEY_BYTES_MAX + 2];
+    char name[COPY_PATH_BYTES_MAX + 2];
+    char link[COPY_PATH_BYTES_MAX + 2];
     uint64_t items, bytes;
     uint64_t length; /* size of the archive file, or 0 if unknown */
     bool ended;      /* ENTRY_LAST was seen */
@@ -320,7 +337,7 @@ static const char *normalize_path(char *out, const char *path)
         len--;
     if (len == 1 && path[0] == '.')
         len = 0;
-    if (len > KEY_BYTES_MAX)
+    if (len > COPY_PATH_BYTES_MAX)
         return NULL;
     memcpy(out, path, len);
     out[len] = '\0';
@@ -332,6 +349,7 @@ static int parse_xattrs(struct source_archive *from, struct copy_item *item)
     const char *name;
     const void *value;
     size_t size;
+    struct bytes packed = {0};
     int rc = 0;
     from->xattrs.len = 0;
     archive_entry_xattr_reset(from->entry);
@@ -341,14 +359,23 @@ static int parse_xattrs(struct source_archive *from, struct copy_item *item)
         if (strcmp(name, XATTR_EXPIRES) == 0) {
             snprintf(text, sizeof text, "%.*s", (int)size, (const char *)value);
             item->expires_ns = strtoll(text, NULL, 10);
+        } else if (strcmp(name, XATTR_PACKED) == 0) {
+            packed = xattr.value;
         } else {
             rc = buf_append(&from->xattrs, &xattr, sizeof xattr);
         }
     }
-    struct item_xattr *xattrs = (struct item_xattr *)(void *)from->xattrs.data;
-    item->xattrs = xattrs;
-    item->xattr_count = from->xattrs.len ? archive_xattrs_dedup(xattrs, from->xattrs.len / sizeof *xattrs) : 0;
-    return rc;
+
+    const size_t size_of_one = sizeof(struct item_xattr);
+    if (from->xattrs.len)
+        from->xattrs.len =
+            size_of_one * archive_xattrs_dedup((void *)from->xattrs.data, from->xattrs.len / size_of_one);
+    if (rc == 0 && packed.len)
+        rc = archive_xattrs_unpack(packed, &from->xattrs);
+
+    item->xattrs = (const void *)from->xattrs.data;
+    item->xattr_count = from->xattrs.len / size_of_one;
+    return rc == -EBADMSG ? read_failed(from, "the extended attributes of a file are invalid") : rc;
 }
 
 static int parse_entry(struct source_archive *from, struct copy_item *item)
@@ -369,8 +396,11 @@ static int parse_entry(struct source_archive *from, struct copy_item *item)
         .is_transient = flags && strcmp(flags, FLAG_TRANSIENT) == 0,
         .is_entry = flags && strcmp(flags, FLAG_ENTRY) == 0,
     };
+    if (S_ISFIFO(item->mode) && flags && strcmp(flags, FLAG_SOCKET) == 0)
+        item->mode = S_IFSOCK | (item->mode & 07777);
+
     if (!item->path || (link && !item->hard_link))
-        return read_failed(from, "a path exceeds the maximum key length");
+        return read_failed(from, "a path is too long");
     if (S_ISLNK(item->mode) && !item->target && !link)
         return read_failed(from, "a symbolic link has no target");
     return parse_xattrs(from, item);

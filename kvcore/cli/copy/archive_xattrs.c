@@ -2,6 +2,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/base/varint.h"
 
 #include <stdlib.h>
 
@@ -67,4 +68,48 @@ size_t archive_xattrs_dedup(struct item_xattr *xattrs, size_t count)
     }
     free(duplicates);
     return left;
+}
+
+bool archive_xattrs_need_packing(const struct copy_item *item)
+{
+    enum { HEADER_BYTES_MAX = 1 << 20, OTHER_FIELDS_BYTES = COPY_PATH_BYTES_MAX + (16 << 10), RECORD_BYTES = 26 };
+    char encoded[3 * XATTR_NAME_BYTES_MAX];
+    size_t bytes = OTHER_FIELDS_BYTES;
+
+    /* Each attribute has two records, one of them with its value in base64. */
+    for (size_t i = 0; i < item->xattr_count; i++) {
+        const struct item_xattr *xattr = &item->xattrs[i];
+        bytes += 2 * (RECORD_BYTES + encode(xattr->name, encoded).len) + xattr->value.len * 7 / 3;
+    }
+    return bytes > HEADER_BYTES_MAX;
+}
+
+static int pack_bytes(struct bytes bytes, struct buf *out)
+{
+    char length[VARINT_BYTES_MAX];
+    int rc = buf_append(out, length, (size_t)(put_varint(length, bytes.len) - length));
+    return rc < 0 ? rc : buf_append(out, bytes.data, bytes.len);
+}
+
+int archive_xattrs_pack(const struct copy_item *item, struct buf *out)
+{
+    for (size_t i = 0; i < item->xattr_count; i++)
+        if (pack_bytes(item->xattrs[i].name, out) < 0 || pack_bytes(item->xattrs[i].value, out) < 0)
+            return -ENOMEM;
+    return 0;
+}
+
+int archive_xattrs_unpack(struct bytes packed, struct buf *out)
+{
+    struct decode decode = {.at = packed.data, .end = packed.data + packed.len};
+    while (decode.at < decode.end) {
+        struct item_xattr xattr;
+        xattr.name = decode_bytes(&decode);
+        xattr.value = decode_bytes(&decode);
+        if (decode.bad)
+            return -EBADMSG;
+        if (buf_append(out, &xattr, sizeof xattr) < 0)
+            return -ENOMEM;
+    }
+    return 0;
 }

@@ -419,10 +419,15 @@ static int dump_store(struct copy *copy, struct item_sink *sink, const char *fil
     struct errmsg errmsg;
     int exit_code = download_run(&download, copy, file, &errmsg);
     bool has_snapshots = exit_code == EXIT_OK;
-    if (has_snapshots || exit_code == DOWNLOAD_UNAVAILABLE)
+    bool has_bucket = exit_code == DOWNLOAD_HAS_BUCKET;
+    if (has_snapshots || has_bucket || exit_code == DOWNLOAD_UNAVAILABLE)
         exit_code = begin_dump(copy->cli, sink, has_snapshots ? &download : NULL);
     if (exit_code == EXIT_OK && has_snapshots) {
         exit_code = copy_all(copy, source_download_new(copy->cli, &download), sink, summary);
+    } else if (exit_code == EXIT_OK && has_bucket) {
+        /* There is no remedy, so this is not the warning for which the nightly dump fails. */
+        cli_error(copy->cli, "this cache has a bucket, so its files are read one by one, at different times");
+        exit_code = copy_all(copy, source_cache_new(copy->cli), sink, summary);
     } else if (exit_code == EXIT_OK) {
         cli_error(copy->cli, "warning: this dump is not a point-in-time copy: %s", errmsg.text);
         exit_code = copy_all(copy, source_store_new(copy->cli, "", NULL), sink, summary);

@@ -32,12 +32,13 @@ void copy_count_error(struct copy *copy, int rc)
         copy->fatal_error = rc;
 }
 
-bool copy_set_path(struct copy *copy, char path[KEY_BYTES_MAX + 1], size_t dir_len, struct bytes name)
+bool copy_set_path(struct copy *copy, char path[COPY_PATH_BYTES_MAX + 1], size_t dir_len, struct bytes name)
 {
     size_t slash = dir_len > 0;
-    if (dir_len + slash + name.len > KEY_BYTES_MAX) {
+    if (dir_len + slash + name.len > COPY_PATH_BYTES_MAX) {
         path[dir_len] = '\0';
-        copy_report_error(copy, path, -ENAMETOOLONG, "an entry of this directory has a key that is too long");
+        copy_report_error(copy, path, -ENAMETOOLONG,
+                          "the path of an entry is too long; move this directory nearer to the root");
         return false;
     }
     if (slash)
@@ -141,6 +142,7 @@ static int process_item(struct copy *copy, struct item_source *source, struct it
         copy->unchanged++;
         return 0;
     }
+    source->error_text[0] = '\0';
     int rc = copy_one(copy, source, sink, item);
     if (rc == -ESTALE) /* removed concurrently: skip it silently */
         return 0;
@@ -148,7 +150,8 @@ static int process_item(struct copy *copy, struct item_source *source, struct it
     if (rc == COPY_CHANGED)
         copy_report_error(copy, item->path, rc, "changed while it was being read; run the command again");
     else if (rc < 0)
-        copy_report_error(copy, item->path, rc, blocked ? "the target exists and is not a directory" : NULL);
+        copy_report_error(copy, item->path, rc,
+                          blocked ? "the target exists and is not a directory" : source->error_text);
     else
         copy->items++;
     if (is_dir && (rc == 0 || blocked)) {

@@ -24,6 +24,10 @@ enum { COPY_CHANGED = KV_VERSION };
 
 enum { COPY_EXTENTS_MAX = 65536 }; /* a source reads holes beyond this many extents as zeros */
 
+/* The longest path of an item. Renaming a directory can make the paths below it longer than a key. With a second path
+ * and the xattrs, a pax header stays below the 1 MiB that libarchive reads. */
+enum { COPY_PATH_BYTES_MAX = 128 << 10 };
+
 struct item_xattr {
     struct bytes name, value;
 };
@@ -71,6 +75,7 @@ struct item_source {
     void (*close)(struct item_source *source);
     /* Returns the bytes read so far, for a progress bar. May be NULL. */
     uint64_t (*position)(struct item_source *source, uint64_t *ret_total);
+    char error_text[ERROR_TEXT_BYTES]; /* `open` and `read` may describe their error here; the caller clears it */
 };
 
 struct item_sink {
@@ -111,14 +116,17 @@ void copy_report_error(struct copy *copy, const char *path, int rc, const char *
 void copy_count_error(struct copy *copy, int rc);
 
 /* Appends `name` to the directory in the first `dir_len` bytes of `path`. Returns false after reporting an error if
- * renames have made the result longer than a key. */
-bool copy_set_path(struct copy *copy, char path[KEY_BYTES_MAX + 1], size_t dir_len, struct bytes name);
+ * renames have made the result too long. */
+bool copy_set_path(struct copy *copy, char path[COPY_PATH_BYTES_MAX + 1], size_t dir_len, struct bytes name);
 
 /* The constructors below return NULL if out of memory. Those for archives also return NULL after reporting an error. */
 
 /* Creates a source for the tree below `key` in the store; "" is the root. `destination` is the local directory that
  * receives the copy, or NULL. It is skipped if it is on a mount of the same store. */
 struct item_source *source_store_new(struct cli *cli, const char *key, const char *destination);
+/* Reads a whole cache without changing its order of eviction. Counts a failure for an entry that is evicted while it is
+ * being read. */
+struct item_source *source_cache_new(struct cli *cli);
 /* Returns the key of a new store source, which must not be a directory, as a single item. Use this instead of
  * `next`. */
 int source_store_single(struct item_source *source, struct copy_item *ret_item);

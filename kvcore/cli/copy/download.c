@@ -26,6 +26,7 @@ struct attempt {
     uint64_t ticket;
     struct batch batch; /* one entry for each shard */
     struct kv_reply failure;
+    bool has_bucket;
 };
 
 /* --- the temporary file --- */
@@ -87,6 +88,7 @@ static int send_step(struct attempt *attempt, const char *step)
         const struct kv_reply *reply = batch_reply(&attempt->batch, i);
         if (reply->error)
             rc = kv_reply_fail(&attempt->failure, reply->error, "%s", reply->text);
+        attempt->has_bucket |= reply->error == -ENOTSUP; /* a node has no other reason for this error */
     }
     return rc;
 }
@@ -231,12 +233,11 @@ static int run_attempt(struct attempt *attempt, const struct slot_map *map)
     bool needs_pause = map && map->cluster && map->shard_count > 1;
     if (needs_pause && cli->replica)
         return kv_reply_fail(&attempt->failure, -ENOTSUP, "replicas cannot pause cross-shard renames; omit --replica");
-    int rc = create_file(attempt);
-    if (rc < 0)
-        return rc;
     init_shards(attempt->download, map);
     CHECK(batch_init(&attempt->batch, cli, attempt->download->shard_count) == 0);
-    rc = start_snapshots(attempt, needs_pause);
+    int rc = start_snapshots(attempt, needs_pause);
+    if (rc == 0) /* only now, because a cache with a bucket needs no such file */
+        rc = create_file(attempt);
     if (rc == 0)
         rc = read_snapshots(attempt);
     close_snapshots(attempt);
@@ -245,7 +246,8 @@ static int run_attempt(struct attempt *attempt, const struct slot_map *map)
         rc = check_slots(attempt);
     if (rc == 0)
         rc = map_file(attempt);
-    fclose(attempt->file);
+    if (attempt->file)
+        fclose(attempt->file);
     progress_clear(&attempt->copy->progress);
     return rc;
 }
@@ -307,6 +309,8 @@ int download_run(struct download *download, struct copy *copy, const char *file,
         if (rc == 0)
             return EXIT_OK;
         download_close(download);
+        if (attempt.has_bucket)
+            return DOWNLOAD_HAS_BUCKET;
         if (!may_retry)
             return report_failure(copy->cli, &attempt.failure, errmsg);
         uv_sleep((unsigned)FIRST_RETRY_MS << (count - 1));

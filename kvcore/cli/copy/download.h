@@ -33,11 +33,12 @@ struct download {
     uint64_t size;
 };
 
-enum { DOWNLOAD_UNAVAILABLE = -1 };
+enum { DOWNLOAD_UNAVAILABLE = -1, DOWNLOAD_HAS_BUCKET = -2 };
 
 /* Fills a zeroed struct, which must be closed in any case. The temporary file is in $TMPDIR, else beside `file`, which
  * may be NULL, else in /var/tmp. Returns an exit code, after a message if that is not EXIT_OK. Returns
- * DOWNLOAD_UNAVAILABLE and sets `errmsg` if the store works but this client cannot get its snapshots. */
+ * DOWNLOAD_UNAVAILABLE and sets `errmsg` if the store works but this client cannot get its snapshots. Returns
+ * DOWNLOAD_HAS_BUCKET if no client can, because files are in a bucket. */
 int download_run(struct download *download, struct copy *copy, const char *file, struct errmsg *errmsg);
 void download_close(struct download *download);
 

@@ -3,6 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/common/batch.h"
+#include "kvcore/cli/copy/long_key.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/text/size.h"
 
@@ -96,8 +97,9 @@ static int check_limits(const struct evictions *evictions)
         const char *key = evictions->limits.data + at + sizeof max_bytes;
         memcpy(&max_bytes, evictions->limits.data + at, sizeof max_bytes);
         at += sizeof max_bytes + strlen(key) + 1;
-        const struct kv_request usage = {.op = KV_OP_GETXATTR, .inode = cli_ref(key), .name = bytes_of(XATTR_USAGE)};
-        const struct kv_reply *reply = cli_call(evictions->cli, &usage);
+        struct kv_request usage = {.op = KV_OP_GETXATTR, .inode = cli_ref(key), .name = bytes_of(XATTR_USAGE)};
+        const struct kv_reply unresolved = {.error = long_key_resolve(evictions->cli, &usage)};
+        const struct kv_reply *reply = unresolved.error ? &unresolved : cli_call(evictions->cli, &usage);
         if (reply->error && reply->error != -ENOENT) /* the directory may have expired */
             return cli_check(evictions->cli, key, reply);
         if (reply->error || parse_size(kv_reply_bytes(reply)) <= max_bytes)
@@ -117,17 +119,22 @@ static int check_limits(const struct evictions *evictions)
 static int check_batch(const struct evictions *evictions, struct batch *batch, size_t *at, uint64_t *missing)
 {
     int64_t expires_ns[BATCH_KEYS];
+    int resolve_errors[BATCH_KEYS]; /* the directory of an overlong key may be missing too */
     size_t count = 0;
     for (; count < BATCH_KEYS && *at < evictions->keys.len; count++) {
         const char *key = evictions->keys.data + *at + sizeof *expires_ns;
         memcpy(&expires_ns[count], evictions->keys.data + *at, sizeof *expires_ns);
-        batch_submit(batch, count, &(struct kv_request){.op = KV_OP_STAT, .inode = cli_ref(key)});
+        struct kv_request stat = {.op = KV_OP_STAT, .inode = cli_ref(key)};
+        resolve_errors[count] = long_key_resolve(evictions->cli, &stat);
+        if (!resolve_errors[count])
+            batch_submit(batch, count, &stat);
         *at += sizeof *expires_ns + strlen(key) + 1;
     }
     batch_wait(batch);
     int64_t now_ns = clock_real_ns(clock_system());
     for (size_t i = 0; i < count; i++) {
-        const struct kv_reply *reply = batch_reply(batch, i);
+        const struct kv_reply unresolved = {.error = resolve_errors[i]};
+        const struct kv_reply *reply = unresolved.error ? &unresolved : batch_reply(batch, i);
         if (reply->error && reply->error != -ENOENT)
             return cli_check(evictions->cli, NULL, reply);
         *missing += reply->error && (!expires_ns[i] || expires_ns[i] > now_ns + EXPIRY_MARGIN_NS);

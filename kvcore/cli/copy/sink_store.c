@@ -23,6 +23,7 @@
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/shards.h"
 #include "kvcore/cli/copy/id_paths.h"
+#include "kvcore/cli/copy/long_key.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/resp/keymap.h"
 
@@ -49,6 +50,7 @@ struct put {
     enum kv_op op;
     uint64_t item;
     int ignored_error; /* an error to treat as success, or 0 */
+    bool is_long;      /* the request creates an overlong key */
     char path[];
 };
 
@@ -81,8 +83,8 @@ struct sink_store {
     size_t puts, put_bytes;
     uint64_t rejected_items[PUTS_MAX]; /* recently rejected items, indexed by their number modulo the size */
     uint64_t rejected_count;
-    char key[KEY_BYTES_MAX + 1];                    /* key of the current item */
-    char temp_key[KEY_BYTES_MAX + TEMPORARY_BYTES]; /* temporary key of the current file */
+    char key[COPY_PATH_BYTES_MAX + 1];                    /* key of the current item */
+    char temp_key[COPY_PATH_BYTES_MAX + TEMPORARY_BYTES]; /* temporary key of the current file */
 };
 
 /* --- requests in flight --- */
@@ -103,8 +105,12 @@ static void reject_item(const struct put *put, const struct kv_reply *reply)
     if (*rejected == put->item)
         return;
     *rejected = put->item;
+
+    const char *text = reply->text;
+    if (put->is_long && reply->error == -EINVAL) /* an older peer rejects the option `long` */
+        text = "a server or proxy cannot restore a key of this length; upgrade it to 0.6.0 or later";
     if (store->rejected_count++ < REPORTS_MAX)
-        copy_report_error(store->copy, put->path, reply->error, reply->text);
+        copy_report_error(store->copy, put->path, reply->error, text);
     else
         copy_count_error(store->copy, reply->error);
 }
@@ -131,8 +137,7 @@ static void wait_for(struct sink_store *store, size_t puts, size_t bytes)
         cli_wait(store->cli);
 }
 
-/* Sends a request for the item at `path`. `ignored_error` is an error to treat as success, or 0. */
-static int put(struct sink_store *store, const char *path, const struct kv_request *request, int ignored_error)
+static int submit(struct sink_store *store, const char *path, const struct kv_request *request, int ignored_error)
 {
     struct put *put = calloc(1, sizeof *put + strlen(path) + 1);
     if (!put)
@@ -143,6 +148,7 @@ static int put(struct sink_store *store, const char *path, const struct kv_reque
     put->op = request->op;
     put->item = store->item;
     put->ignored_error = ignored_error;
+    put->is_long = request->options & KV_OPT_LONG;
     strcpy(put->path, path);
     wait_for(store, PUTS_MAX - 1, PUT_BYTES_MAX);
     store->puts++;
@@ -153,13 +159,53 @@ static int put(struct sink_store *store, const char *path, const struct kv_reque
     return 0;
 }
 
+/* Makes the request address its overlong keys by id. Their directories must exist for that, so it first waits for all
+ * requests in flight. */
+static int resolve_long_keys(struct sink_store *store, struct kv_request *request)
+{
+    if (long_key_is_in(request) && (creates_name(request->op) || request->op == KV_OP_CREATE))
+        request->options |= KV_OPT_LONG;
+    wait_for(store, 0, 0);
+    return long_key_resolve(store->cli, request);
+}
+
+/* Sends a request for the item at `path`. `ignored_error` is an error to treat as success, or 0. */
+static int put(struct sink_store *store, const char *path, const struct kv_request *request, int ignored_error)
+{
+    if (!long_key_is_in(request))
+        return submit(store, path, request, ignored_error);
+
+    struct kv_request by_id = *request;
+    int rc = resolve_long_keys(store, &by_id);
+    if (rc < 0)
+        return rc == ignored_error ? 0 : rc;
+
+    /* A cluster does not order requests by id with those by key. */
+    rc = submit(store, path, &by_id, ignored_error);
+    wait_for(store, 0, 0);
+    return rc;
+}
+
 /* --- existing items --- */
 
 static int set_key(struct sink_store *store, const char *path)
 {
     const char *slash = *store->top && *path ? "/" : "";
     int len = snprintf(store->key, sizeof store->key, "%s%s%s", store->top, slash, path);
-    return len < 0 || (size_t)len >= sizeof store->key ? -ENAMETOOLONG : 0;
+    int len_max = store->sorted ? KEY_BYTES_MAX : COPY_PATH_BYTES_MAX; /* only a load restores overlong keys */
+    return len < 0 || len > len_max ? -ENAMETOOLONG : 0;
+}
+
+/* Returns whether the current key exists. */
+static bool stat_key(struct sink_store *store, struct kv_attr *ret_attr)
+{
+    struct kv_request stat = {.op = KV_OP_STAT, .inode = cli_ref(store->key)};
+    if (long_key_resolve(store->cli, &stat) < 0)
+        return false;
+    const struct kv_reply *reply = cli_call(store->cli, &stat);
+    if (reply->error == 0)
+        *ret_attr = reply->attr;
+    return reply->error == 0;
 }
 
 static const char *last_name(const char *path)
@@ -196,7 +242,7 @@ static void find_existing(struct sink_store *store, const struct copy_item *item
     if (store->sorted && store->dirs)
         store->exists = find_in_listing(store->dirs, last_name(item->path), &store->existing);
     else
-        store->exists = cli_stat(store->cli, store->key, 0, &store->existing) == 0;
+        store->exists = stat_key(store, &store->existing);
 }
 
 /* Returns when the item expires, by itself or with a directory above it, or 0. */
@@ -364,8 +410,10 @@ static int link_across(struct sink_store *store, const struct copy_item *item, c
                        struct kv_request *link)
 {
     struct kv_attr attr;
-    wait_for(store, 0, 0);
-    int rc = cli_call(store->cli, link)->error;
+    struct kv_request resolved = *link;
+    int rc = resolve_long_keys(store, &resolved);
+    if (rc == 0)
+        rc = cli_call(store->cli, &resolved)->error;
     if (rc != -EXDEV || (rc = cli_stat(store->cli, first, 0, &attr)) < 0)
         return rc;
     const char *copy =
@@ -378,13 +426,14 @@ static int link_across(struct sink_store *store, const struct copy_item *item, c
 
 static int make_link(struct sink_store *store, const struct copy_item *item)
 {
-    char first[KEY_BYTES_MAX + 1];
+    char first[COPY_PATH_BYTES_MAX + 1];
     const char *slash = *store->top ? "/" : "";
     int len = snprintf(first, sizeof first, "%s%s%s", store->top, slash, item->hard_link);
     if (len < 0 || (size_t)len >= sizeof first)
         return -ENAMETOOLONG;
     struct kv_request link = {.op = KV_OP_LINK, .inode = cli_ref(first), .target = cli_ref(store->key)};
-    if (shards_key_slot(store->map, link.inode.name) != shards_key_slot(store->map, link.target.name))
+    bool may_cross = shards_key_slot(store->map, link.inode.name) != shards_key_slot(store->map, link.target.name);
+    if (may_cross && len <= KEY_BYTES_MAX) /* make_copy cannot read an overlong key */
         return link_across(store, item, first, &link);
     return put(store, item->path, &link, 0);
 }

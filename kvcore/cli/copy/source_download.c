@@ -19,11 +19,11 @@ struct source_download {
     struct item_source source; /* must be first */
     struct download_index index;
     bool is_started;
-    struct open_level levels[KEY_BYTES_MAX / 2 + 2]; /* a component takes at least two bytes, with its slash */
+    struct open_level levels[COPY_PATH_BYTES_MAX / 2 + 2]; /* a component takes at least two bytes, with its slash */
     size_t depth;
     struct id_paths links;
     /* The current item: */
-    char path[KEY_BYTES_MAX + 1];
+    char path[COPY_PATH_BYTES_MAX + 1];
     char target[SYMLINK_BYTES_MAX + 1];
     struct inode_record record;
     struct decode encoded_xattrs;

@@ -41,6 +41,7 @@ struct dir_level {
     struct batch batch; /* for each entry: its value, symlink target or XATTR_TRANSIENT, and its xattr names */
     size_t count;       /* number of entries in the page */
     size_t index;       /* position in the page */
+    bool is_entry;      /* eviction removes the directory as a whole; set only for source_cache_new */
     bool in_dir_pass;   /* only the directories of the page are left */
     size_t path_len;    /* length of the directory's path */
 };
@@ -53,7 +54,9 @@ struct source_store {
     uint64_t skipped;        /* id of the directory to skip, or 0 */
     struct dir_level *level; /* the innermost directory; NULL before the start and at the end */
     bool is_started;
-    char path[KEY_BYTES_MAX + 1];
+    bool is_cache;         /* see source_cache_new */
+    uint64_t read_options; /* KV_OPT_PEEK or 0 */
+    char path[COPY_PATH_BYTES_MAX + 1];
     struct kv_ref name;  /* refers to the current item by name */
     struct kv_attr attr; /* attributes of the current item */
     char target[SYMLINK_BYTES_MAX + 1];
@@ -71,6 +74,8 @@ struct source_store {
 };
 
 enum { SLOT_VALUE, SLOT_NAMES, SLOT_MARK, SLOTS_PER_ENTRY };
+
+static bool is_gone(int code) { return code == -ENOENT || code == -ESTALE; }
 
 /* --- directories --- */
 
@@ -99,7 +104,7 @@ static void level_leave(struct source_store *store)
     free(level);
 }
 
-static void prefetch_page(struct dir_level *level)
+static void prefetch_page(struct dir_level *level, uint64_t read_options)
 {
     const struct kv_entry *entries = level->listing.page.reply.entries;
     for (size_t i = 0; i < level->count; i++) {
@@ -108,6 +113,8 @@ static void prefetch_page(struct dir_level *level)
         struct kv_request names = {.op = KV_OP_LISTXATTR, .inode = kv_ref_id(attr->id)};
         if (S_ISLNK(attr->mode))
             value.op = KV_OP_READLINK;
+        else
+            value.options = read_options;
         if (S_ISDIR(attr->mode))
             value = (struct kv_request){.op = KV_OP_GETXATTR, .inode = value.inode, .name = bytes_of(XATTR_TRANSIENT)};
         if (S_ISLNK(attr->mode) || S_ISDIR(attr->mode) ||
@@ -122,7 +129,7 @@ static void prefetch_page(struct dir_level *level)
 }
 
 /* Finds the directory's next entry. Returns 1, 0 at the end, or a negative error. */
-static int level_next(struct dir_level *level, size_t *ret_at)
+static int level_next(struct dir_level *level, uint64_t read_options, size_t *ret_at)
 {
     for (;;) {
         const struct kv_reply *page = &level->listing.page.reply;
@@ -144,8 +151,15 @@ static int level_next(struct dir_level *level, size_t *ret_at)
         level->count = level->listing.page.reply.count;
         level->index = 0;
         level->in_dir_pass = false;
-        prefetch_page(level);
+        prefetch_page(level, read_options);
     }
+}
+
+/* Returns whether the directory has been removed or evicted. Unlike a `stat`, this request is no use of an entry. */
+static bool is_removed(struct source_store *store, uint64_t id)
+{
+    const struct kv_request request = {.op = KV_OP_DIRKEY, .inode = kv_ref_id(id)};
+    return is_gone(cli_call(store->cli, &request)->error);
 }
 
 static int check_inventory(struct source_store *store, struct copy *copy)
@@ -247,6 +261,12 @@ static int entry_to_item(struct source_store *store, struct copy *copy, size_t a
     store->value = batch_reply(&level->batch, at * SLOTS_PER_ENTRY + SLOT_VALUE);
     store->mark = batch_reply(&level->batch, at * SLOTS_PER_ENTRY + SLOT_MARK);
     store->names = batch_reply(&level->batch, at * SLOTS_PER_ENTRY + SLOT_NAMES);
+
+    /* The page may be old, and an entry that has been evicted since must not be restored as an empty one. */
+    bool is_entry = store->is_cache && S_ISDIR(store->attr.mode) && store->mark->error == 0;
+    if (is_entry && is_removed(store, store->attr.id))
+        return 0;
+
     int rc = update_size(store);
     if (rc == 0)
         rc = fill_item(store, ret_item);
@@ -256,6 +276,8 @@ static int entry_to_item(struct source_store *store, struct copy *copy, size_t a
     }
     if (rc == 0 && S_ISDIR(store->attr.mode))
         rc = level_enter(store, store->attr.id, strlen(store->path));
+    if (rc == 0 && is_entry)
+        store->level->is_entry = true;
     if (rc == -ENOMEM)
         return rc;
     if (rc < 0) {
@@ -280,8 +302,6 @@ int source_store_single(struct item_source *source, struct copy_item *ret_item)
     return fill_item(store, ret_item);
 }
 
-static bool is_gone(int code) { return code == -ENOENT || code == -ESTALE; }
-
 static int store_next(struct item_source *source, struct copy *copy, struct copy_item *ret_item)
 {
     struct source_store *store = (struct source_store *)source;
@@ -293,7 +313,7 @@ static int store_next(struct item_source *source, struct copy *copy, struct copy
     }
     while (store->level) {
         size_t at;
-        int rc = level_next(store->level, &at);
+        int rc = level_next(store->level, store->read_options, &at);
         if (rc > 0) {
             rc = entry_to_item(store, copy, at, ret_item);
             if (rc != 0)
@@ -306,6 +326,9 @@ static int store_next(struct item_source *source, struct copy *copy, struct copy
             if (rc == -ECONNREFUSED || rc == -ETIMEDOUT)
                 return rc;
         }
+        if (store->level->is_entry && is_removed(store, store->level->id))
+            copy_report_error(copy, store->path, -ESTALE,
+                              "the entry was removed while it was being read; run the command again");
         level_leave(store);
     }
     return copy->failed ? 0 : check_inventory(store, copy);
@@ -376,6 +399,7 @@ static int seek(struct source_store *store, uint64_t offset, bool hole, uint64_t
 {
     struct kv_request request = {
         .op = KV_OP_SEEK, .inode = kv_ref_id(store->attr.id), .offset = offset, .options = hole ? KV_OPT_HOLE : 0};
+    request.options |= store->read_options;
     const struct kv_reply *reply = cli_call(store->cli, &request);
     if (reply->error == 0)
         *ret_offset = reply->uint;
@@ -430,13 +454,22 @@ static uint64_t next_range(struct source_store *store, uint64_t *ret_offset)
     return 0;
 }
 
+/* Returns the error of a read. The node's message says why a file in a bucket is unreadable. */
+static int fail_read(struct source_store *store, const struct kv_reply *reply)
+{
+    if (reply->error == -EIO)
+        snprintf(store->source.error_text, sizeof store->source.error_text, "%s", reply->text);
+    return reply->error;
+}
+
 /* Returns -ESTALE if the inode has been freed or has shrunk. */
 static int read_range(struct source_store *store, uint64_t offset, uint64_t length, struct bytes *ret_chunk)
 {
     struct kv_request read = {.op = KV_OP_READ, .inode = kv_ref_id(store->attr.id), .offset = offset, .length = length};
+    read.options = store->read_options;
     const struct kv_reply *reply = cli_call(store->cli, &read);
     if (reply->error)
-        return reply->error;
+        return fail_read(store, reply);
     *ret_chunk = kv_reply_bytes(reply);
     return ret_chunk->len == length ? 0 : -ESTALE;
 }
@@ -470,7 +503,7 @@ static int load_by_id(struct source_store *store)
     if (store->attr.size > PAGE_VALUE_BYTES)
         return load_chunks(store);
     if (store->value->error)
-        return store->value->error;
+        return fail_read(store, store->value);
     store->loaded = kv_reply_bytes(store->value);
     return store->loaded.len < store->attr.size ? -ESTALE : 0;
 }
@@ -486,7 +519,7 @@ static int load_by_name(struct source_store *store)
     reply_copy_set(&store->single, cli_call(store->cli, &read));
     store->value = &store->single.reply;
     if (store->value->error)
-        return store->value->error;
+        return fail_read(store, store->value);
     store->loaded = kv_reply_bytes(store->value);
     if (store->loaded.len == READ_BYTES_MAX && attr->size != READ_BYTES_MAX) /* the value may be longer */
         return COPY_CHANGED;
@@ -582,5 +615,21 @@ struct item_source *source_store_new(struct cli *cli, const char *key, const cha
     store->cli = cli;
     store->key = key;
     store->destination = destination;
+    return &store->source;
+}
+
+struct item_source *source_cache_new(struct cli *cli)
+{
+    struct source_store *store = (struct source_store *)source_store_new(cli, "", NULL);
+    if (!store)
+        return NULL;
+    store->is_cache = true;
+
+    /* A proxy may be older than the node, and then rejects the option. Otherwise reading the root gives -EISDIR. */
+    const struct kv_request probe = {.op = KV_OP_READ, .inode = cli_ref(""), .options = KV_OPT_PEEK};
+    if (cli_call(cli, &probe)->error == -EINVAL)
+        cli_error(cli, "warning: the proxy is too old, so this dump counts as a use of every file");
+    else
+        store->read_options = KV_OPT_PEEK;
     return &store->source;
 }

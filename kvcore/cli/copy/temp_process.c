@@ -50,7 +50,7 @@ static void remove_directory(const char *directory)
 }
 
 /* Signals stay blocked. The new session protects the cleaner from a SIGKILL for the parent's process group. */
-__attribute__((noreturn)) static void run_cleaner(const char *directory, const int pipe[2])
+[[noreturn]] static void run_cleaner(const char *directory, const int pipe[2])
 {
     pid_t child = 0;
     setsid();
@@ -159,8 +159,7 @@ static bool redirect(int target, const char *path, int flags)
 
 /* The child reports its own id, so there is no moment at which it runs unknown to the cleaner. The parent-death signal
  * covers a SIGKILL for both the parent and the cleaner. */
-__attribute__((noreturn)) static void run_child(const struct temp_process *process, const char *const *argv,
-                                                const sigset_t *mask)
+[[noreturn]] static void run_child(const struct temp_process *process, const char *const *argv, const sigset_t *mask)
 {
     pid_t pid = getpid();
     current = NULL;

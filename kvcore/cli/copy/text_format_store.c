@@ -254,7 +254,8 @@ static void write_row(struct sink_text *to, const struct copy_item *item, struct
 static int write_link(struct sink_text *to, const struct copy_item *item)
 {
     char key[KEY_BYTES_MAX + 1];
-    snprintf(key, sizeof key, "%s%s%s", to->directory, *to->directory ? "/" : "", item->path);
+    if (snprintf(key, sizeof key, "%s%s%s", to->directory, *to->directory ? "/" : "", item->path) > KEY_BYTES_MAX)
+        return -ENAMETOOLONG;
     struct kv_request get = {.op = KV_OP_GET, .inode = cli_ref(key)};
     const struct kv_reply *reply = cli_call(to->copy->cli, &get);
     if (!reply->error)
@@ -269,6 +270,8 @@ static int text_make(struct item_sink *sink, const struct copy_item *item)
     if (!to->is_started)
         text_format_write_begin(stdout, to->format);
     to->is_started = true;
+    if (strlen(item->path) > KEY_BYTES_MAX) /* no import could set this key */
+        return -ENAMETOOLONG;
     if (S_ISREG(item->mode))
         return item->size > READ_BYTES_MAX ? -EFBIG : item->hard_link ? write_link(to, item) : 0;
     to->skipped += !S_ISDIR(item->mode);

@@ -14,9 +14,8 @@
 
 #define ALPHANUMERIC "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
 
-/* Release 0.3.0 ignores unknown fields, so a bundle that it would install wrongly has a format that it rejects. */
-enum { BUNDLE_FORMAT_0_3 = 1, BUNDLE_FORMAT = 2 };
-enum { SENTINEL_PORT_OFFSET = KV_SENTINEL_PORT_DEFAULT - KV_PORT_DEFAULT };
+/* A release ignores unknown fields, so a bundle that it would install wrongly has a format that it rejects. */
+enum { BUNDLE_FORMAT_0_3 = 1, BUNDLE_FORMAT_0_5 = 2, BUNDLE_FORMAT = 3 };
 
 static bool consists_of(const char *text, const char *characters) { return *text && !text[strspn(text, characters)]; }
 
@@ -50,9 +49,9 @@ int setup_split_servers(struct setup *setup, const char *servers, const char *re
         if (!consists_of(entry, ALPHANUMERIC "._-:[]") || entry[0] == ':' ||
             address_parse_host_port(entry, &address, errmsg) < 0 || !address.port || !is_valid_host(address.host))
             return errmsg_set(errmsg, -EINVAL, "'%s' is not a server's address: use HOST or HOST:PORT", entry);
-        if (strchr(servers, ',') && address.port > UINT16_MAX - SENTINEL_PORT_OFFSET)
+        if (strchr(servers, ',') && address.port > UINT16_MAX - SETUP_SENTINEL_PORT_OFFSET)
             return errmsg_set(errmsg, -EINVAL, "%s: the port is too high, because the sentinel uses the port plus %d",
-                              entry, SENTINEL_PORT_OFFSET);
+                              entry, SETUP_SENTINEL_PORT_OFFSET);
         for (int i = 0; i < count; i++)
             if (strcasecmp(setup_parse_server(ret_entries[i]).host, address.host) == 0)
                 return errmsg_set(errmsg, -EINVAL, "%s is listed twice; a host runs only one server", address.host);
@@ -184,17 +183,25 @@ int setup_check_cache(struct setup *setup, const char *size)
                       "the cache size '%s' is invalid or too small: use a size such as 512mb or 8gb", size);
 }
 
+static int choose_format(const struct bundle *bundle)
+{
+    if (bundle->bucket.of[OPTION_BUCKET])
+        return BUNDLE_FORMAT;
+    return bundle->shards || bundle->second_password || bundle->user ? BUNDLE_FORMAT_0_5 : BUNDLE_FORMAT_0_3;
+}
+
 const char *setup_encode_bundle(struct setup *setup, const struct bundle *bundle)
 {
-    int format = bundle->shards || bundle->second_password || bundle->user ? BUNDLE_FORMAT : BUNDLE_FORMAT_0_3;
-    json_t *json = json_pack("{si ss ss* ss* ss* ss* ss*}", "format", format, "servers", bundle->servers, "cache",
-                             bundle->cache, "server", bundle->server, "password", bundle->password, "ca", bundle->ca,
-                             "identity", bundle->identity);
-    CHECK(json_object_update_new(json,
-                                 json_pack("{ss* ss* ss* ss* so* so*}", "user", bundle->user, "shards", bundle->shards,
-                                           "second_password", bundle->second_password, "replaces", bundle->replaces,
-                                           "rotation", bundle->rotation ? json_integer(bundle->rotation) : NULL, "days",
-                                           bundle->days ? json_integer(bundle->days) : NULL)) == 0);
+    json_t *json = json_pack("{si ss ss* ss* ss* ss* ss* ss* ss* ss* ss* so* so*}", "format", choose_format(bundle),
+                             "servers", bundle->servers, "cache", bundle->cache, "server", bundle->server, "password",
+                             bundle->password, "ca", bundle->ca, "identity", bundle->identity, "user", bundle->user,
+                             "shards", bundle->shards, "second_password", bundle->second_password, "replaces",
+                             bundle->replaces, "rotation", bundle->rotation ? json_integer(bundle->rotation) : NULL,
+                             "days", bundle->days ? json_integer(bundle->days) : NULL);
+    for (int i = 0; i < BUCKET_OPTIONS; i++)
+        if (bundle->bucket.of[i])
+            CHECK(json_object_set_new(json, setup_bucket_options[i].field, json_string(bundle->bucket.of[i])) == 0);
+
     const char *text = setup_take(setup, json_dumps(json, JSON_INDENT(2)));
     json_decref(json);
     return setup_format(setup, "%s\n", text);
@@ -218,6 +225,9 @@ static const char *decode_fields(json_t *json, struct bundle *bundle)
     for (size_t i = 0; i < sizeof strings / sizeof strings[0]; i++)
         if (json_unpack(json, "{s?s}", strings[i].name, strings[i].value) < 0)
             return strings[i].name;
+    for (int i = 0; i < BUCKET_OPTIONS; i++)
+        if (json_unpack(json, "{s?s}", setup_bucket_options[i].field, &bundle->bucket.of[i]) < 0)
+            return setup_bucket_options[i].field;
     if (json_unpack(json, "{s?i}", "days", &bundle->days) < 0 || bundle->days < 0 || bundle->days > SETUP_DAYS_MAX)
         return "days";
     if (json_unpack(json, "{s?i}", "rotation", &bundle->rotation) < 0 || bundle->rotation < ROTATION_NONE ||
@@ -252,7 +262,8 @@ int setup_decode_bundle(struct setup *setup, const char *name, const char *text,
     if (field)
         return errmsg_set(&setup->errmsg, -EINVAL, INCOMPLETE "the field \"%s\" is %s", name, field,
                           json_object_get(json, field) ? "invalid" : "missing");
-    if (setup_split_all_servers(setup, &bundle, entries) < 0 || setup_check_cache(setup, bundle.cache) < 0)
+    if (setup_split_all_servers(setup, &bundle, entries) < 0 || setup_check_cache(setup, bundle.cache) < 0 ||
+        setup_check_bucket(setup, &bundle) < 0)
         return errmsg_set(&setup->errmsg, -EINVAL, "%s: %s", name, setup->errmsg.text);
     bool is_listed = !bundle.server;
     for (const char **entry = entries; *entry && !is_listed; entry++)

@@ -6,55 +6,44 @@
  *
  * With --private, only root has the password, and the mount enforces each file's owner and mode. The root of a new
  * store then gets the mode of /tmp, so that users can create their own directories.
+ *
+ * fstab is the record of the installed choices. A command without them takes them from there.
  */
 #include "kvcore/cli/setup/setup_internal.h"
 
-#include <dirent.h>
 #include <fnmatch.h>
 #include <glob.h>
 #include <grp.h>
+#include <libgen.h>
 #include <mntent.h>
-#include <stdlib.h>
 #include <unistd.h>
 
-#define FSTAB SETUP_FSTAB
+#define PUBLIC_ACCESS ",umask=000"
 
 struct client_mount {
     const char *store, *dir;
     const char *password_option;
-    const char *access; /* the options gid and umask, each after a comma */
+    const char *access; /* the options gid and umask, each after a comma; NULL until they are chosen */
     gid_t gid;
     mode_t password_mode;
-    mode_t root_mode; /* of the store's root, once mount_store has succeeded */
-    bool is_mounted, is_in_fstab;
-    bool was_installed;        /* the host already had this store's password */
-    const char *fstab_store;   /* if is_in_fstab: the address there, which may list other servers */
-    const char *mounted_store; /* if is_mounted: the address that the kernel shows */
-    bool fstab_has_store;      /* at any mount point */
-    bool is_repeated;          /* fstab has this mount, with the same `access` */
-    const char *conflict_dir;  /* a mount point of the store in fstab with another `access` */
+    mode_t root_mode;       /* of the store's root, once wait_for_store has succeeded */
+    struct fstab_line line; /* the kvfs that `dir` shows or will show; if is_kvfs is false, `dir` needs a new one */
+    bool is_public;         /* `access` admits every user */
+    bool is_in_fstab;       /* `dir` has that line, or a bind mount of it */
+    bool was_installed;     /* the host already had this store's password */
+    bool widens_password;   /* the password gets password_mode only once fstab has `access` */
+    bool keeps_access;      /* fstab already has `access` for this store */
 };
 
-static int choose_access(struct setup *setup, struct client_mount *mount)
+static const char *find_option(struct setup *setup, const char *options, const char *name)
 {
-    struct stat dir;
-    const struct group *group = setup->group ? getgrnam(setup->group) : NULL;
-    if (setup->group && !group)
-        return errmsg_set(&setup->errmsg, -ENOENT, "this host has no group '%s'", setup->group);
-    mount->gid = group ? group->gr_gid : 0;
-    mount->password_mode = group ? 0640 : setup->root_only ? 0600 : 0644;
-    mount->access = group ? setup_format(setup, ",gid=%u,umask=007", mount->gid) : setup->root_only ? "" : ",umask=000";
-    if (!setup->root_only && stat(setup->config_dir, &dir) == 0 &&
-        !(dir.st_mode & (group && dir.st_gid == mount->gid ? S_IXGRP : S_IXOTH)))
-        return errmsg_set(&setup->errmsg, -EACCES, "ordinary users cannot enter %s; change its mode, or add --private",
-                          setup->config_dir);
-    return 0;
+    const char *option = hasmntopt(&(struct mntent){.mnt_opts = (char *)options}, name);
+    return option ? setup_format(setup, ",%.*s", (int)strcspn(option, ","), option) : "";
 }
 
-static const char *find_option(struct setup *setup, const struct mntent *entry, const char *name)
+static const char *find_access(struct setup *setup, const char *options)
 {
-    const char *option = hasmntopt(entry, name);
-    return option ? setup_format(setup, ",%.*s", (int)strcspn(option, ","), option) : "";
+    return setup_format(setup, "%s%s", find_option(setup, options, "gid"), find_option(setup, options, "umask"));
 }
 
 /* Returns whether the address kvs://SERVER,... has one of the bundle's servers. */
@@ -101,292 +90,315 @@ static int check_first_user(struct setup *setup)
     return rc;
 }
 
-/* Servers may have been replaced since the entry was written, so this store's password or one common server is
+static bool is_whole_store(const char *address) { return fnmatch("kvs://*", address, FNM_PATHNAME) == 0; }
+
+static bool has_password(const struct client_mount *mount, const struct fstab_line *line)
+{
+    return setup_list_has(line->options, mount->password_option);
+}
+
+/* Servers may have been replaced since the line was written, so this store's password or one common server is
  * sufficient. */
-static bool is_same_store(struct setup *setup, const struct client_mount *mount, const struct mntent *entry,
-                          bool is_fstab)
+static bool is_same_store(struct setup *setup, const struct client_mount *mount, const struct fstab_line *line)
 {
-    const size_t scheme_len = strlen("kvs://");
-    if ((strcmp(entry->mnt_type, "kvfs") != 0 && strcmp(entry->mnt_type, "fuse.kvfs") != 0) ||
-        strncmp(entry->mnt_fsname, "kvs://", scheme_len) != 0 || strchr(entry->mnt_fsname + scheme_len, '/'))
+    if (!line->is_kvfs || !is_whole_store(line->source))
         return false;
-    /* The kernel shows no password file, and keeps the old servers after an edit of fstab. */
-    if (!is_fstab && mount->is_in_fstab)
-        return true;
-    bool has_password = hasmntopt(entry, mount->password_option);
-    if (mount->was_installed && has_password)
-        return true;
+    if (has_password(mount, line))
+        return mount->was_installed || shares_server(setup, line->source);
+
     /* An installation with another --as has its own password file, even if it names the same servers. */
-    if (!has_password &&
-        fnmatch(",password-file=" SETUP_CONFIG_DIR "*/password", find_option(setup, entry, "password-file"), 0) == 0)
+    const char *password = find_option(setup, line->options, "password-file");
+    return fnmatch(",password-file=" SETUP_CONFIG_DIR "*/password", password, 0) != 0 &&
+           shares_server(setup, line->source);
+}
+
+static bool changes_options(struct setup *setup, const struct fstab_line *line)
+{
+    return !setup_has_same_options(setup, line->options, setup_merge_options(setup, line->options));
+}
+
+/* A new path takes the options of an installed mount. It is read-only only on request. */
+static bool can_bind(struct setup *setup, const struct client_mount *mount, const struct fstab_line *line)
+{
+    if (setup_list_has(line->options, "ro") && !setup_list_has(setup->options, "ro"))
         return false;
-    return shares_server(setup, entry->mnt_fsname);
+    return has_password(mount, line) && is_same_store(setup, mount, line) && !changes_options(setup, line);
 }
 
-bool setup_is_same_dir(const char *dir, const char *listed)
+static bool is_inside(const char *path, const char *dir)
 {
-    size_t len = strlen(dir);
-    return strncmp(dir, listed, len) == 0 && !listed[len + strspn(listed + len, "/")];
+    return strncmp(path, dir, strlen(dir)) == 0 && path[strlen(dir)] == '/';
 }
 
-bool setup_is_mount_point(const struct setup *setup, const char *dir, const char *listed)
+/* Like setup_resolve_path, for a path whose last components may be missing. */
+static const char *resolve_new_path(struct setup *setup, const char *path)
 {
-    return setup_is_same_dir(dir, listed) || setup_is_same_dir(setup->operand, listed);
+    const char *resolved = setup_resolve_path(setup, path);
+    if (resolved != path || strlen(path) <= 1)
+        return resolved;
+    const char *parent = resolve_new_path(setup, dirname((char *)setup_format(setup, "%s", path)));
+    return setup_format(setup, "%s/%s", strcmp(parent, "/") == 0 ? "" : parent,
+                        basename((char *)setup_format(setup, "%s", path)));
 }
 
-static bool has_same_access(struct setup *setup, const struct client_mount *mount, const struct mntent *entry)
+/* A mount inside the store would keep the outer mount busy. A line that is already installed stays usable. */
+static int check_outside_store(struct setup *setup, const struct client_mount *mount)
 {
-    const char *access =
-        setup_format(setup, "%s%s", find_option(setup, entry, "gid"), find_option(setup, entry, "umask"));
-    return strcmp(access, mount->access) == 0;
-}
-
-/* All mounts share the password file, so a command that omits --group must not widen an earlier choice. Repeating an
- * installed line widens nothing, whatever other lines the user has added. */
-static int check_access(struct setup *setup, const struct client_mount *mount)
-{
-    if (!mount->conflict_dir || mount->is_repeated)
-        return 0;
-    return errmsg_set(&setup->errmsg, -EEXIST,
-                      FSTAB " mounts the store at %s for other users; repeat the earlier choice of --private, "
-                            "--group or --root-only, or unmount it and remove its line",
-                      mount->conflict_dir);
-}
-
-/* Searches fstab or the kernel's mount table for the mount. Anything else at the mount point is an error. */
-static int search_table(struct setup *setup, struct client_mount *mount, const char *path, bool *ret_found)
-{
-    bool is_fstab = strcmp(path, FSTAB) == 0;
-    FILE *table = setmntent(path, "re");
-    if (!table)
-        return is_fstab && errno == ENOENT ? 0 : setup_fail_errno(setup, "read", path);
-    int rc = 0;
-    for (const struct mntent *entry; rc == 0 && (entry = getmntent(table));) {
-        bool is_here = setup_is_mount_point(setup, mount->dir, entry->mnt_dir);
-        bool is_same = is_same_store(setup, mount, entry, is_fstab);
-        *ret_found |= is_here && is_same;
-        if (is_here && is_same)
-            *(is_fstab ? &mount->fstab_store : &mount->mounted_store) = setup_format(setup, "%s", entry->mnt_fsname);
-        if (is_here && !is_same && strcmp(entry->mnt_type, "autofs") != 0) {
-            rc = errmsg_set(&setup->errmsg, -EEXIST, "%s already has %s at %s; choose another mount point", path,
-                            entry->mnt_fsname, mount->dir);
-        } else if (is_fstab && (is_same || hasmntopt(entry, mount->password_option))) {
-            mount->fstab_has_store = true;
-            if (has_same_access(setup, mount, entry))
-                mount->is_repeated |= is_here;
-            else
-                mount->conflict_dir = setup_format(setup, "%s", entry->mnt_dir);
-        }
+    const char *dir = resolve_new_path(setup, setup->operand);
+    for (struct fstab_line line = {0}; setup_next_fstab_line(setup, &line);) {
+        const struct fstab_line source = setup_find_source_line(setup, line.dir);
+        if (is_inside(dir, line.dir) && is_same_store(setup, mount, &source) && !setup_find_line(setup, dir).text)
+            return errmsg_set(&setup->errmsg, -EINVAL,
+                              "%s is inside this store's mount at %s; choose a mount point outside it", dir, line.dir);
     }
-    endmntent(table);
-    return rc;
-}
-
-static int prepare_mount_point(struct setup *setup, struct client_mount *mount)
-{
-    char dir[PATH_MAX];
-    if (setup_mkdir(setup, setup->operand, 0755) < 0)
-        return -EINVAL;
-    if (!realpath(setup->operand, dir))
-        return setup_fail_errno(setup, "use the mount point", setup->operand);
-    mount->dir = setup_format(setup, "%s", dir);
-    if (search_table(setup, mount, FSTAB, &mount->is_in_fstab) < 0 || check_access(setup, mount) < 0 ||
-        search_table(setup, mount, "/proc/self/mounts", &mount->is_mounted) < 0)
-        return -EINVAL;
-    if (mount->is_mounted && !mount->is_in_fstab) /* its options are unknown */
-        return errmsg_set(&setup->errmsg, -EBUSY,
-                          "%s is mounted without a line in " FSTAB "; unmount it and repeat the command", dir);
     return 0;
 }
 
-const char *setup_escape_field(struct setup *setup, const char *text)
+/* Finds the line for the mount point, or one to bind there. Anything else at the mount point is an error. */
+static int choose_line(struct setup *setup, struct client_mount *mount)
 {
-    const char *field = "";
-    for (; *text; text++)
-        field = setup_format(setup, strchr(" \t\n\\", *text) ? "%s\\%03o" : "%s%c", field, *text);
-    return field;
+    mount->line = setup_find_source_line(setup, mount->dir);
+    mount->is_in_fstab = is_same_store(setup, mount, &mount->line);
+    for (struct fstab_line line = {0}; setup_next_fstab_line(setup, &line);) {
+        bool is_here = strcmp(line.dir, mount->dir) == 0 || strcmp(line.dir, setup->operand) == 0;
+        if (is_here && !(line.is_bind ? mount->is_in_fstab : is_same_store(setup, mount, &line)))
+            return errmsg_set(&setup->errmsg, -EEXIST, SETUP_FSTAB " already has %s at %s; choose another mount point",
+                              line.source, mount->dir);
+        if (!mount->line.is_kvfs && can_bind(setup, mount, &line))
+            mount->line = line;
+    }
+
+    /* The kernel shows no password file, and keeps the old servers after an edit of fstab. So only a line of fstab
+     * tells whether a mount has this login and these options. */
+    struct mountinfo_entry mounted;
+    int has_kvfs = setup_find_mount(setup, mount->dir, &mounted);
+    bool is_own = has_kvfs > 0 && mount->is_in_fstab && is_whole_store(mounted.source);
+    if (*mounted.type && strcmp(mounted.type, "autofs") != 0 && !is_own)
+        return errmsg_set(&setup->errmsg, -EBUSY, "this host already has %s at %s; unmount it and repeat the command",
+                          mounted.source, mount->dir);
+    return has_kvfs < 0 ? has_kvfs : 0;
 }
 
-const char *setup_format_mount_record(struct setup *setup, const char *dir)
+/* All mounts share the password file, so they need the same choice. Repeating an installed line's choice widens
+ * nothing, whatever other lines the user has added. */
+static int check_other_lines(struct setup *setup, struct client_mount *mount)
 {
-    return setup_format(setup, SETUP_MOUNT_RECORD "%s from fstab.", setup_escape_field(setup, dir));
+    const char *installed = mount->line.is_kvfs ? find_access(setup, mount->line.options) : NULL;
+    mount->access = mount->access ? mount->access : installed;
+    mount->keeps_access = installed && strcmp(installed, mount->access) == 0;
+    if (mount->keeps_access)
+        return 0;
+
+    for (struct fstab_line line = {0}; setup_next_fstab_line(setup, &line);) {
+        bool is_changed_line = mount->is_in_fstab && strcmp(line.dir, mount->line.dir) == 0;
+        if (is_changed_line || !(has_password(mount, &line) || is_same_store(setup, mount, &line)))
+            continue;
+        mount->access = mount->access ? mount->access : find_access(setup, line.options);
+        mount->keeps_access = !installed;
+        if (strcmp(find_access(setup, line.options), mount->access) != 0)
+            return errmsg_set(
+                &setup->errmsg, -EEXIST,
+                "%s mounts the store at %s for other users; keep the earlier choice of --private, --group or "
+                "--public, or unmount it and remove its line",
+                SETUP_FSTAB, line.dir);
+    }
+    return 0;
 }
 
-static int append_to_fstab(struct setup *setup, const struct client_mount *mount, const char *options)
+static bool has_access_option(const struct setup *setup)
 {
-    struct setup_file *file = setup_plan(setup, FSTAB, 0644);
-    if (!file)
-        return -EINVAL;
-    const char *line = setup_format(setup, "%s %s kvfs %s 0 0\n", mount->store, setup_escape_field(setup, mount->dir),
-                                    setup_escape_field(setup, options));
-    file->text = setup_append_line(setup, file->text ? file->text : "", line);
-    return setup_commit(setup);
+    return setup->root_only || setup->group || setup->is_public;
+}
+
+static int choose_access(struct setup *setup, struct client_mount *mount)
+{
+    const struct group *group = setup->group ? getgrnam(setup->group) : NULL;
+    if (setup->group && !group)
+        return errmsg_set(&setup->errmsg, -ENOENT, "this host has no group '%s'", setup->group);
+    if (group)
+        mount->access = setup_format(setup, ",gid=%u,umask=007", group->gr_gid);
+    else if (setup->root_only || setup->is_public)
+        mount->access = setup->root_only ? "" : PUBLIC_ACCESS;
+    if (check_other_lines(setup, mount) < 0)
+        return -EEXIST;
+
+    /* Options that the user has edited give no further user the password. */
+    mount->access = mount->access ? mount->access : PUBLIC_ACCESS;
+    bool has_group = strstr(mount->access, ",umask=007") && sscanf(mount->access, ",gid=%u", &mount->gid) == 1;
+    mount->is_public = strcmp(mount->access, PUBLIC_ACCESS) == 0;
+    mount->password_mode = mount->is_public ? 0644 : has_group ? 0640 : 0600;
+
+    struct stat dir;
+    if ((mount->is_public || has_group) && stat(setup->config_dir, &dir) == 0 &&
+        !(dir.st_mode & (has_group && dir.st_gid == mount->gid ? S_IXGRP : S_IXOTH)))
+        return errmsg_set(&setup->errmsg, -EACCES, "ordinary users cannot enter %s; change its mode, or add --private",
+                          setup->config_dir);
+    return 0;
 }
 
 /* A trial mount checks the options and the mount point first. */
-static int add_fstab_entry(struct setup *setup, const struct client_mount *mount)
+static int add_mount_line(struct setup *setup, struct client_mount *mount)
 {
     /* The options name the credentials, so that a personal client.conf of root cannot break the mount. */
     const char *options =
         setup_format(setup, "_netdev,%s,tls-ca-cert-file=%s%s%s", mount->password_option,
                      setup_config_path(setup, "ca.pem"), mount->access, setup->bundle.cache ? ",lazydirtimes" : "");
     options = setup_merge_options(setup, options);
+    if (SETUP_RUN(setup, "mount", "-t", "kvfs", "-o", options, mount->store, mount->dir) < 0 ||
+        SETUP_RUN(setup, "umount", "--lazy", mount->dir) < 0)
+        return -EIO;
+
+    const char *text = setup_format(setup, "%s %s kvfs %s 0 0\n", mount->store, setup_escape_field(setup, mount->dir),
+                                    setup_escape_field(setup, options));
+    mount->line = (struct fstab_line){.text = text, .source = mount->store, .dir = mount->dir, .options = options};
+    return setup_replace_line(setup, NULL, text);
+}
+
+static int add_line(struct setup *setup, struct client_mount *mount)
+{
     /* mount(8) accepts any directory, but a new mount point with files may be a mistake. */
-    int rc = setup_list_has(options, "nonempty") ? 0 : setup_check_empty(setup, mount->dir);
+    int rc = setup_check_empty(setup, mount->dir);
     if (rc == 0)
-        rc = SETUP_RUN(setup, "mount", "-t", "kvfs", "-o", options, mount->store, mount->dir);
-    if (rc == 0)
-        rc = SETUP_RUN(setup, "umount", "--lazy", mount->dir);
-    if (rc == 0)
-        rc = append_to_fstab(setup, mount, options);
+        rc = mount->line.is_kvfs ? setup_add_bind(setup, &mount->line, mount->dir) : add_mount_line(setup, mount);
     if (rc == 0)
         setup_protect_mount_point(setup, mount->dir);
     return rc;
 }
 
-/* A daemon that mount(8) starts belongs to the login session, which systemd stops at shutdown without waiting for the
- * services that use the mount. */
-int setup_start_mount(struct setup *setup, const char *dir)
+static const char *find_servers(const char *address)
 {
-    if (!setup_has_systemd())
-        return SETUP_RUN(setup, "mount", dir);
-    int rc = SETUP_RUN(setup, "systemctl", "daemon-reload");
-    return rc < 0 ? rc : SETUP_RUN(setup, "systemctl", "start", dir);
+    return strchr(address, '@') ? strchr(address, '@') + 1 : address + strlen("kvs://");
 }
 
-/* Returns whether fstab has an earlier list of the store's servers, and not an address that the user has chosen. */
-static bool has_earlier_servers(struct setup *setup, const struct client_mount *mount)
+/* Replaces an earlier list of the store's servers, but not an address that the user has chosen. */
+static int update_address(struct setup *setup, struct client_mount *mount)
 {
-    if (!mount->is_in_fstab || strcmp(mount->fstab_store, mount->store) == 0)
-        return false;
-    const char *servers = mount->fstab_store + strlen("kvs://"), *user_end = strchr(servers, '@');
-    return setup_may_replace(setup, user_end ? user_end + 1 : servers);
+    const char *address = mount->line.source;
+    bool is_current = strcmp(address, mount->store) == 0;
+    if (!is_current && setup_may_replace(setup, find_servers(address)))
+        return setup_replace_field(setup, &mount->line, FSTAB_SOURCE, mount->store);
+
+    if (!is_current)
+        setup_report(setup,
+                     "%s keeps %s instead of %s. The mount finds new servers by itself; edit the line only if all its "
+                     "servers were replaced while this host was down.",
+                     SETUP_FSTAB, address, mount->store);
+    else if (mount->is_in_fstab && !changes_options(setup, &mount->line))
+        setup_report(setup, "kept " SETUP_FSTAB);
+    return 0;
 }
 
-static void report_mount_advice(struct setup *setup, const struct client_mount *mount, bool has_new_address)
+/* Returns whether a line of fstab needs the mount at `dir`, as its source or for its mount point. */
+static bool has_dependent_line(struct setup *setup, const char *dir)
 {
-    bool is_mounted_with_old_address = has_new_address && mount->is_mounted;
-    if (is_mounted_with_old_address && !shares_server(setup, mount->mounted_store))
+    for (struct fstab_line line = {0}; setup_next_fstab_line(setup, &line);)
+        if (strcmp(line.source, dir) == 0 || is_inside(line.source, dir) || is_inside(line.dir, dir))
+            return true;
+    return false;
+}
+
+/* Release 0.5.0 gave each path its own mount. A line of the user stays, and so does one with other options. */
+static int bind_duplicates(struct setup *setup, const struct client_mount *mount)
+{
+    const struct fstab_line *source = &mount->line;
+    for (struct fstab_line line = {0}; setup_next_fstab_line(setup, &line);) {
+        if (!has_password(mount, &line) || !is_same_store(setup, mount, &line) || strcmp(line.dir, source->dir) == 0)
+            continue;
+        bool is_duplicate = setup_has_same_options(setup, line.options, source->options) &&
+                            strstr(setup->records, setup_format_mount_record(setup, line.dir)) &&
+                            !is_inside(line.dir, source->dir) && !has_dependent_line(setup, line.dir);
+        if (!is_duplicate)
+            cli_error(setup->cli, "warning: " SETUP_TWO_MOUNTS, source->dir, line.dir);
+        /* `mount -a` needs the new line after that of its source. */
+        else if (setup_add_bind(setup, source, line.dir) < 0 || setup_replace_line(setup, line.text, "") < 0)
+            return -EIO;
+    }
+    return 0;
+}
+
+/* Duplicates are converted first, because their options would differ afterwards. */
+static int change_options(struct setup *setup, const struct client_mount *mount)
+{
+    return bind_duplicates(setup, mount) < 0 ? -EIO : setup_change_options(setup, &mount->line);
+}
+
+static int start_mounts(struct setup *setup, const struct client_mount *mount)
+{
+    const struct fstab_line *line = &mount->line;
+    struct mountinfo_entry mounted;
+    int is_mounted = setup_find_mount(setup, line->dir, &mounted);
+    if (is_mounted < 0 ||
+        (!is_mounted && (setup_unmount_binds(setup, line->dir) < 0 || setup_start_mount(setup, line->dir) < 0)))
+        return -EIO;
+    setup_report(setup, "%s %s at %s", is_mounted ? "kept the mount of" : "mounted",
+                 is_mounted ? mounted.source : line->source, line->dir);
+
+    /* Such a mount must not replace another one that works. */
+    if (is_mounted && strcmp(mounted.source, line->source) != 0 &&
+        !shares_server(setup, setup_format(setup, "kvs://%s", find_servers(mounted.source))))
         setup_report(setup, "That mount began with other servers. If they are lost, it cannot find this store: "
                             "unmount it, and repeat this command.");
-    bool is_new_cache = setup->bundle.cache && !mount->is_in_fstab;
-    if (is_new_cache && !setup_list_has(setup->options, "writeback"))
-        setup_report(setup, "To write large files faster, repeat this command with -o writeback. Other "
-                            "hosts may then see a file's writes only when it is closed; see WRITE-BACK in kvfs(8).");
+    else if (bind_duplicates(setup, mount) < 0)
+        return -EIO;
+    return setup_start_binds(setup, line->dir);
+}
+
+/* A mount succeeds even if the store is down, so it would not reveal a wrong name or a closed port. */
+static int wait_for_store(struct setup *setup, struct client_mount *mount)
+{
+    const struct kv_reply *reply;
+    int rc =
+        setup_call(setup, mount->store, &(struct kv_request){.op = KV_OP_STAT, .inode = cli_ref("")}, true, &reply);
+    if (rc == KV_NOAUTH)
+        errmsg_append(&setup->errmsg, "; repeat this command with the current file from the setup directory");
+    else if (rc < 0)
+        errmsg_append(&setup->errmsg, "; check that `kv setup server` has run on every server and that their ports "
+                                      "are open, and then repeat this command");
+    else
+        mount->root_mode = reply->attr.mode & 07777;
+    cli_disconnect(setup->cli);
+    return rc;
 }
 
 static int mount_store(struct setup *setup, struct client_mount *mount)
 {
-    const struct kv_reply *reply;
-    /* A mount succeeds even if the store is down, so it would not reveal a wrong name or a closed port. */
-    int rc =
-        setup_call(setup, mount->store, &(struct kv_request){.op = KV_OP_STAT, .inode = cli_ref("")}, true, &reply);
-    if (rc == KV_NOAUTH)
-        return errmsg_set(&setup->errmsg, rc, "%s; repeat this command with the current file from the setup directory",
-                          setup->errmsg.text);
-    if (rc < 0)
-        return errmsg_set(&setup->errmsg, rc,
-                          "%s; check that `kv setup server` has run on every server and that their ports are open, and "
-                          "then repeat this command",
-                          setup->errmsg.text);
-    mount->root_mode = reply->attr.mode & 07777;
-    cli_disconnect(setup->cli);
-    bool has_new_address = has_earlier_servers(setup, mount);
-    if (has_new_address) {
-        if (setup_change_address(setup, mount->store) < 0)
-            return -EINVAL;
-        mount->fstab_store = mount->store;
+    bool is_new = !mount->line.is_kvfs;
+    if (mount->is_in_fstab && !mount->keeps_access) {
+        setup->unset = setup_format(setup, "%s,gid,umask", setup->unset);
+        setup->options = setup_format(setup, "%s%s", setup->options, mount->access);
     }
-    if (mount->is_in_fstab && setup_has_options(setup))
-        return setup_change_options(setup);
-    const char *store = mount->is_in_fstab ? mount->fstab_store : mount->store;
-    if (!mount->is_in_fstab)
-        rc = add_fstab_entry(setup, mount);
-    else if (strcmp(store, mount->store) != 0)
-        setup_report(setup,
-                     FSTAB " keeps %s instead of %s. The mount finds new servers by itself; edit the line only if all "
-                           "its servers were replaced while this host was down.",
-                     store, mount->store);
-    else if (!has_new_address)
-        setup_report(setup, "kept " FSTAB);
-    if (rc == 0 && !mount->is_mounted)
-        rc = setup_start_mount(setup, mount->dir);
-    if (rc < 0)
-        return rc;
-    setup_report(setup, "%s %s at %s", mount->is_mounted ? "kept the mount of" : "mounted",
-                 mount->is_mounted ? mount->mounted_store : store, mount->dir);
-    report_mount_advice(setup, mount, has_new_address);
-    return 0;
-}
+    if ((!is_new && update_address(setup, mount) < 0) || (!mount->is_in_fstab && add_line(setup, mount) < 0))
+        return -EIO;
 
-static void report_kept_mode(struct setup *setup, const char *dir)
-{
-    setup_report(setup,
-                 "The store is in use, so %s keeps its mode. To let every user create files there, run: chmod 1777 %s",
-                 dir, dir);
-}
-
-/* The change goes through the mount, which sends it to every shard. */
-static int open_empty_root(struct setup *setup, const struct client_mount *mount)
-{
-    DIR *dir = opendir(mount->dir);
-    if (!dir)
-        return setup_fail_errno(setup, "open", mount->dir);
-    int entries = 0, rc = 0;
-    errno = 0;
-    while (entries <= 2 && readdir(dir)) /* . and .. */
-        entries++;
-    if (errno)
-        rc = setup_fail_errno(setup, "read", mount->dir);
-    else if (entries > 2)
-        report_kept_mode(setup, mount->dir);
-    else if (fchmod(dirfd(dir), 01777) == 0)
-        setup_report(setup, "Every user can now create files in %s. Only root can use kv.", mount->dir);
-    else if (errno == EROFS)
-        setup_report(setup, "The mount is read-only, so %s keeps its mode.", mount->dir);
-    else
-        rc = setup_fail_errno(setup, "change the mode of", mount->dir);
-    closedir(dir);
+    int rc = changes_options(setup, &mount->line) ? change_options(setup, mount) : start_mounts(setup, mount);
+    if (rc == 0 && is_new && setup->bundle.cache && !setup_list_has(setup->options, "writeback"))
+        setup_report(setup, "To write large files faster, repeat this command with -o writeback. Other "
+                            "hosts may then see a file's writes only when it is closed; see WRITE-BACK in kvfs(8).");
     return rc;
-}
-
-/* A store that has keys, or whose root has another mode, keeps the permissions that its operator has chosen. The mode
- * comes from the store, because a mount that has just got a new password may not have logged in yet. */
-static int open_root_to_users(struct setup *setup, const struct client_mount *mount)
-{
-    if (mount->root_mode == 0755)
-        return open_empty_root(setup, mount);
-    if (mount->root_mode & S_IWOTH)
-        setup_report(setup, "Every user can create files in %s. Only root can use kv.", mount->dir);
-    else
-        report_kept_mode(setup, mount->dir);
-    return 0;
 }
 
 static bool is_unread_file(int fd)
 {
     struct stat file;
-    if (fstat(fd, &file) < 0 || file.st_size == 0)
-        return false;
-    return lseek(fd, 0, SEEK_CUR) == 0;
+    return fstat(fd, &file) == 0 && file.st_size > 0 && lseek(fd, 0, SEEK_CUR) == 0;
 }
 
-static bool needs_bundle(struct setup *setup)
+static bool needs_bundle(struct setup *setup, const struct fstab_line *line)
 {
-    if (setup->root_only || setup->group)
+    if (has_access_option(setup))
         return true; /* these set the permissions of the password file */
     if (setup->name || setup->redis)
         return true; /* these install further files */
     if (!setup_has_options(setup))
         return true;
-    if (!setup_is_in_fstab(setup))
+    if (!line->is_kvfs)
         return true; /* the options are for a new mount */
     /* A pipe may stay open, as under ssh, or contain the rest of the caller's script. A partly read file may be that
      * script too. */
     return is_unread_file(STDIN_FILENO);
 }
 
-static int change_only_options(struct setup *setup)
+static int change_only_options(struct setup *setup, const struct fstab_line *line)
 {
     struct stat input;
     if (setup_check_root(setup) < 0)
@@ -395,57 +407,113 @@ static int change_only_options(struct setup *setup)
         return -EBUSY;
     if (fstat(STDIN_FILENO, &input) == 0 && !S_ISCHR(input.st_mode))
         cli_error(setup->cli, "standard input was not read; to install a clients' file, omit -o and --unset");
-    int rc = setup_check_options(setup);
-    return rc < 0 ? rc : setup_change_options(setup);
+    int rc = setup_check_options(setup, line);
+    if (rc < 0)
+        return rc;
+
+    /* Without a bundle, only the password file identifies the store's other lines. */
+    const char *password = find_option(setup, line->options, "password-file");
+    if (!*password || !is_whole_store(line->source))
+        return setup_change_options(setup, line);
+    return change_options(
+        setup, &(struct client_mount){.line = *line, .password_option = password + 1, .was_installed = true});
+}
+
+/* Plans the files, and checks the mount point. */
+static int plan_client(struct setup *setup, struct client_mount *mount, struct setup_file *ret_proxy_config)
+{
+    /* The user is part of the address, because user= in fstab has a meaning for mount(8). */
+    const char *user = setup->bundle.user;
+    mount->store = setup_format(setup, "kvs://%s%s%s", user ? user : "", user ? "@" : "", setup->bundle.servers);
+    mount->password_option = setup_format(setup, "password-file=%s", setup_config_path(setup, "password"));
+    struct setup_file *password = setup_plan_credentials(setup);
+    mount->was_installed = password && password->old_text;
+    if (!password || setup_read_fstab(setup) < 0 || check_outside_store(setup, mount) < 0 ||
+        setup_mkdir(setup, setup->operand, 0755) < 0)
+        return -EINVAL;
+
+    mount->dir = setup_resolve_path(setup, setup->operand);
+    if (choose_line(setup, mount) < 0 || choose_access(setup, mount) < 0 ||
+        setup_plan_proxy(setup, mount->is_public, ret_proxy_config) < 0)
+        return -EINVAL;
+
+    /* A mark in fstab itself would be copied with the line. */
+    struct setup_file *config = password + 1;
+    const char *record = setup_format_mount_record(setup, mount->dir);
+    if (!strstr(config->text, record))
+        config->text = setup_append_line(setup, config->text, setup_format(setup, "%s\n", record));
+    setup->records = setup_append_line(setup, setup->records, record);
+
+    /* A command without a choice keeps a mode that the user has set. A choice that fails must admit no further user. */
+    mount->widens_password = !mount->keeps_access && mount->password_mode != 0600 && !(password->mode & S_IROTH);
+    if (mount->keeps_access && password->old_text && !has_access_option(setup)) {
+        mount->password_mode = password->mode;
+    } else if (!mount->widens_password) {
+        password->mode = mount->password_mode;
+        password->gid = mount->gid;
+    }
+    return 0;
+}
+
+/* Completes the choice of access if fstab has it, which is possible even after a failure. */
+static int finish_access(struct setup *setup, const struct client_mount *mount)
+{
+    setup->file_count = 0; /* after a failed write */
+    if (setup_read_fstab(setup) < 0)
+        return -EINVAL;
+    const struct fstab_line line = setup_find_source_line(setup, mount->dir);
+    if (!line.is_kvfs || strcmp(find_access(setup, line.options), mount->access) != 0)
+        return 0;
+
+    if (mount->widens_password) {
+        struct setup_file *password = setup_plan(setup, setup_config_path(setup, "password"), 0600);
+        if (!password || !password->text)
+            return setup_fail_errno(setup, "read", setup_config_path(setup, "password"));
+        password->mode = mount->password_mode;
+        password->gid = mount->gid;
+        if (setup_commit(setup) < 0)
+            return -EIO;
+    }
+
+    const char *scope = setup->bundle.user ? "the team's files" : "the store";
+    if (mount->is_public || mount->password_mode & S_IROTH) /* through the mount, or the password */
+        setup_report(setup, "Every user of this host has full access to %s; see --private in kv-setup(1).", scope);
+    else if (setup->group)
+        setup_report(setup, "The group %s has full access to %s.", setup->group, scope);
+    return 0;
 }
 
 int setup_install_client(struct setup *setup)
 {
     struct client_mount mount = {0};
-    if (!needs_bundle(setup))
-        return change_only_options(setup);
-    if (setup_receive_bundle(setup, false) < 0)
-        return -EINVAL;
-    if (setup_has_options(setup) && setup_check_options(setup) < 0)
-        return -EINVAL;
-    if (choose_access(setup, &mount) < 0 || check_first_user(setup) < 0)
-        return -EINVAL;
-    if (setup->redis && setup_check_proxy(setup) < 0)
-        return -EINVAL;
-    /* The user is part of the address, because user= in fstab has a meaning for mount(8). */
-    const char *user = setup->bundle.user;
-    mount.store = setup_format(setup, "kvs://%s%s%s", user ? user : "", user ? "@" : "", setup->bundle.servers);
-    mount.password_option = setup_format(setup, "password-file=%s", setup_config_path(setup, "password"));
-    struct setup_file *password = setup_plan_credentials(setup);
     struct setup_file proxy_config = {0};
-    mount.was_installed = password && password->old_text;
-    if (!password || (setup->redis && setup_plan_proxy(setup, &proxy_config) < 0) ||
-        prepare_mount_point(setup, &mount) < 0)
+    if (setup_read_fstab(setup) < 0)
         return -EINVAL;
-    /* A mark in fstab itself would be copied with the line. */
-    struct setup_file *config = password + 1;
-    const char *record = setup_format_mount_record(setup, mount.dir);
-    if (!strstr(config->text, record))
-        config->text = setup_append_line(setup, config->text, setup_format(setup, "%s\n", record));
-    /* A later command keeps a mode that the user has set, but --private promises that only root has the password. */
-    if (!mount.fstab_has_store || !password->old_text || setup->is_private) {
-        password->mode = mount.password_mode;
-        password->gid = mount.gid;
-    }
-    bool is_public = (password->mode | mount.password_mode) & S_IROTH; /* through the password, or the mount */
-    if (setup_commit_credentials(setup) < 0 || (mount.was_installed && setup_reload_proxy(setup) < 0))
+    const struct fstab_line line = setup_find_source_line(setup, setup_resolve_path(setup, setup->operand));
+    if (!needs_bundle(setup, &line))
+        return change_only_options(setup, &line);
+
+    if (setup_receive_bundle(setup, false) < 0 || (setup_has_options(setup) && setup_check_options(setup, &line) < 0))
         return -EINVAL;
-    const char *scope = user ? "the team's files" : "the store";
-    if (is_public)
-        setup_report(setup, "Every user of this host has full access to %s; see --private in kv-setup(1).", scope);
-    else if (setup->group)
-        setup_report(setup, "The group %s has full access to %s.", setup->group, scope);
+    if (check_first_user(setup) < 0 || (setup->redis && setup_check_proxy(setup) < 0))
+        return -EINVAL;
+    if (plan_client(setup, &mount, &proxy_config) < 0 || setup_commit_credentials(setup) < 0)
+        return -EINVAL;
+    if (mount.was_installed && setup_reload_proxy(setup, &proxy_config) < 0)
+        return -EINVAL;
+
     if (mount.is_in_fstab) /* even if the store is down */
         setup_protect_mount_point(setup, mount.dir);
-    int rc = mount_store(setup, &mount);
-    if (rc == 0 && setup->is_private && !user)
-        rc = open_root_to_users(setup, &mount);
+
+    int rc = wait_for_store(setup, &mount);
+    if (rc == 0)
+        rc = mount_store(setup, &mount);
+    if (finish_access(setup, &mount) < 0)
+        return -EIO;
+
+    if (rc == 0 && setup->is_private && !setup->bundle.user)
+        rc = setup_open_root(setup, mount.dir, mount.root_mode);
     if (rc == 0 && setup->name)
         setup_report(setup, "To use kv with this store, set KV_CONFIG=%s", setup_config_path(setup, "client.conf"));
-    return rc == 0 && setup->redis ? setup_start_proxy(setup, &proxy_config) : rc;
+    return rc == 0 && proxy_config.text ? setup_start_proxy(setup, mount.is_public, &proxy_config) : rc;
 }

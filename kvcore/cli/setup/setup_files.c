@@ -13,7 +13,7 @@
 #include <sys/file.h>
 #include <unistd.h>
 
-enum { TEXT_BYTES_MAX = 1 << 20 };
+enum { TEXT_BYTES_MAX = 16 << 20 }; /* the largest text is the mount table of a host with many containers */
 
 const char *setup_take(struct setup *setup, char *text)
 {
@@ -45,6 +45,15 @@ void setup_report(struct setup *setup, const char *format, ...)
     else
         output_line("%s", line.text);
     output_failed(); /* flushes, so that the line appears over ssh before a wait */
+}
+
+const char *setup_next_line(struct setup *setup, const char **text)
+{
+    const char *line = setup_take(setup, strndup(*text, strcspn(*text, "\r\n")));
+    *text += strlen(line);
+    *text += **text == '\r';
+    *text += **text == '\n';
+    return line;
 }
 
 const char *setup_quote(struct setup *setup, const char *text)

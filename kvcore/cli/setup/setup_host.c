@@ -2,6 +2,7 @@
 #include "kvcore/cli/setup/setup_internal.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/config/config_text.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/tls/authority.h"
 #include "kvcore/tls/tls.h"
@@ -54,17 +55,15 @@ static bool is_installed(const struct setup *setup)
     return true;
 }
 
-/* Returns the position after the opening quote, or NULL. */
-static const char *find_value(struct setup *setup, const char *text, const char *name)
-{
-    const char *prefix = setup_format(setup, "\n%s = \"", name), *line = strstr(text, prefix);
-    return line ? line + strlen(prefix) : NULL;
-}
-
 const char *setup_find_setting(struct setup *setup, const char *text, const char *name)
 {
-    const char *value = find_value(setup, text, name);
-    return value ? setup_take(setup, strndup(value, strcspn(value, "\""))) : "";
+    const char *value = setup_take(setup, config_text_get(text, name));
+    return strcmp(name, "members") == 0 && strcmp(value, "none") == 0 ? "" : value;
+}
+
+bool setup_uses_second_password(struct setup *setup, const char *text)
+{
+    return strcmp(setup_find_setting(setup, text, "second-password-file"), SETUP_SECOND_FILE) == 0;
 }
 
 int setup_plan_config(struct setup *setup, struct setup_file *file, const char *settings, const char *name,
@@ -74,14 +73,13 @@ int setup_plan_config(struct setup *setup, struct setup_file *file, const char *
         file->text = setup_format(setup, SETUP_CONFIG_HEADER "\n%s", settings);
     if (!strstr(file->text, SETUP_CONFIG_HEADER))
         return setup_fail_conflict(setup, file->path);
-    const char *value = find_value(setup, file->text, name), *old_list = setup_find_setting(setup, file->text, name);
+    const char *old_list = setup_find_setting(setup, file->text, name);
     const char *scheme_end = strstr(old_list, "://");
     bool is_outdated = *list && setup_may_replace(setup, scheme_end ? scheme_end + strlen("://") : old_list);
     if (!is_outdated && setup_list_extends(old_list, list))
         return 0;
-    if (value && (is_outdated || setup_list_extends(list, old_list)))
-        file->text =
-            setup_format(setup, "%.*s%s%s", (int)(value - file->text), file->text, list, value + strlen(old_list));
+    if (*old_list && (is_outdated || setup_list_extends(list, old_list)))
+        file->text = setup_take(setup, config_text_set(file->text, name, list));
     else if (is_installed(setup)) /* the removal of a member must not prevent a renewal */
         setup_report(setup, "%s keeps your setting instead of %s = \"%s\".", file->path, name, list);
     else
@@ -100,8 +98,7 @@ static bool ends_with_known_ca(struct setup *setup, const char *text)
     return last && (strstr(setup->bundle.ca, last) || setup_may_replace(setup, last));
 }
 
-/* Like setup_plan_exact, but replaces an earlier password or CA of this store. */
-static struct setup_file *plan_credential(struct setup *setup, const char *path, mode_t mode, const char *text)
+struct setup_file *setup_plan_credential(struct setup *setup, const char *path, mode_t mode, const char *text)
 {
     struct setup_file *file = setup_plan(setup, path, mode);
     if (file && file->text && (setup_may_replace(setup, file->text) || ends_with_known_ca(setup, file->text))) {
@@ -115,24 +112,26 @@ static struct setup_file *plan_credential(struct setup *setup, const char *path,
 /* A team's password and the main password must not replace each other, although they are for the same store. */
 static int check_user(struct setup *setup, const char *password_path)
 {
-    const struct setup_file *config = setup_plan(setup, setup_config_path(setup, "client.conf"), 0644);
-    const char *user = setup->bundle.user ? setup->bundle.user : "";
-    setup->file_count--;
-    if (!config || !config->text)
+    const char *path = setup_config_path(setup, "client.conf"), *config = setup_read_text(setup, path);
+    if (!config || !*config)
         return config ? 0 : -EINVAL;
-    if (strcmp(setup_find_setting(setup, config->text, "user"), user) == 0 ||
-        (!*user && strcmp(setup_find_setting(setup, config->text, "password-file"), password_path) != 0))
+
+    const char *user = setup->bundle.user ? setup->bundle.user : "";
+    const char *installed = setup_find_setting(setup, config, "user");
+    if (strcmp(installed, user) == 0 ||
+        (!*user && strcmp(setup_find_setting(setup, config, "password-file"), password_path) != 0))
         return 0;
+
     if (!*user)
         return errmsg_set(&setup->errmsg, -EEXIST,
                           "%s is for a team, but the input has the main password, so no file was changed. Install "
                           "%s.client instead if the host stays with the team. To make it a server, or a client of the "
                           "whole store, first run `kv setup reset` there",
-                          config->path, setup_find_setting(setup, config->text, "user"));
+                          path, installed);
     return errmsg_set(
         &setup->errmsg, -EEXIST,
         "%s is for another user, so no file was changed. To mount the store as both, use `kv setup client --as NAME`",
-        config->path);
+        path);
 }
 
 /* Rejects the bundle of a rotation that this host has finished, or that competes with another. Only --finish leaves a
@@ -203,11 +202,11 @@ struct setup_file *setup_plan_credentials(struct setup *setup)
     if (setup->bundle.user)
         settings = setup_format(setup, "%suser = \"%s\"\n", settings, setup->bundle.user);
     if (setup_mkdir(setup, setup->config_dir, 0755) < 0 || setup_lock(setup, setup->config_dir) < 0 ||
-        !plan_credential(setup, ca_path, 0644, setup->bundle.ca) || check_user(setup, password_path) < 0 ||
+        !setup_plan_credential(setup, ca_path, 0644, setup->bundle.ca) || check_user(setup, password_path) < 0 ||
         (setup->bundle.user && allow_new_team_password(setup, password_path) < 0))
         return NULL;
     struct setup_file *password =
-        plan_credential(setup, password_path, 0600, setup_format(setup, "%s\n", setup->bundle.password));
+        setup_plan_credential(setup, password_path, 0600, setup_format(setup, "%s\n", setup->bundle.password));
     if (!password || check_rotation(setup, password->old_text) < 0)
         return NULL;
     struct setup_file *config = setup_plan(setup, setup_config_path(setup, "client.conf"), 0644);
@@ -224,13 +223,15 @@ static int plan_second_setting(struct setup *setup, const char *name)
     struct setup_file *file = setup_plan(setup, setup_config_path(setup, name), 0644);
     if (!file)
         return -EINVAL;
+
+    /* A new line overrides the operator's own setting, which applies again after the rotation. */
     bool is_ours = file->text && strstr(file->text, SETUP_CONFIG_HEADER);
-    const char *line = is_ours ? strstr(file->text, "\n" SETUP_SECOND_SETTING) : NULL;
-    if (is_ours && !line && setup->bundle.second_password)
-        file->text = setup_append_line(setup, file->text, SETUP_SECOND_SETTING "\n");
-    else if (line && !setup->bundle.second_password)
-        file->text = setup_format(setup, "%.*s%s", (int)(line - file->text), file->text, strchrnul(line + 1, '\n'));
-    else
+    if (is_ours && !setup->bundle.second_password)
+        file->text = setup_take(setup, config_text_remove(file->text, "second-password-file", SETUP_SECOND_FILE));
+    else if (is_ours && !setup_uses_second_password(setup, file->text))
+        file->text = setup_append_line(setup, file->text, "second-password-file = \"" SETUP_SECOND_FILE "\"\n");
+
+    if (!is_ours || strcmp(file->text, file->old_text) == 0)
         setup->file_count--;
     return 0;
 }
@@ -267,21 +268,35 @@ int setup_commit_credentials(struct setup *setup)
 /* The test of sd_booted(3). */
 bool setup_has_systemd(void) { return access("/run/systemd/system", F_OK) == 0; }
 
-int setup_run(struct setup *setup, const char *const *argv)
+int setup_spawn(struct setup *setup, const char *const *argv, int input, int output)
 {
     posix_spawn_file_actions_t actions;
     pid_t pid;
     int status;
     CHECK(posix_spawn_file_actions_init(&actions) == 0);
-    CHECK(posix_spawn_file_actions_addopen(&actions, STDOUT_FILENO, "/dev/null", O_WRONLY, 0) == 0);
+    if (input != STDIN_FILENO)
+        CHECK(posix_spawn_file_actions_adddup2(&actions, input, STDIN_FILENO) == 0);
+    if (output < 0)
+        CHECK(posix_spawn_file_actions_addopen(&actions, STDOUT_FILENO, "/dev/null", O_WRONLY, 0) == 0);
+    else
+        CHECK(posix_spawn_file_actions_adddup2(&actions, output, STDOUT_FILENO) == 0);
+
     int error = posix_spawnp(&pid, argv[0], &actions, NULL, (char *const *)argv, environ);
     posix_spawn_file_actions_destroy(&actions);
     if (error)
         return errmsg_set(&setup->errmsg, -error, "cannot run %s: %s", argv[0], strerror(error));
+
     if (TEMP_FAILURE_RETRY(waitpid(pid, &status, 0)) < 0)
         return setup_fail_errno(setup, "wait for", argv[0]);
-    if (status == 0)
-        return 0;
+    return WIFEXITED(status) ? WEXITSTATUS(status) : errmsg_set(&setup->errmsg, -EINTR, "%s was killed", argv[0]);
+}
+
+int setup_run(struct setup *setup, const char *const *argv)
+{
+    int status = setup_spawn(setup, argv, STDIN_FILENO, -1);
+    if (status <= 0)
+        return status;
+
     const char *command = *argv;
     while (*++argv)
         command = setup_format(setup, "%s %s", command, *argv);

@@ -11,12 +11,14 @@
 #define KV_CLI_SETUP_SETUP_INTERNAL_H
 
 #include "kvcore/cli/common/cli.h"
+#include "kvcore/os/mount_table.h"
 
 #include <jansson.h>
 #include <sys/stat.h>
 
 #define SETUP_CONFIG_DIR    "/etc/kvfs"
 #define SETUP_PASSWORD_FILE SETUP_CONFIG_DIR "/password"
+#define SETUP_SECOND_FILE   SETUP_PASSWORD_FILE ".second"
 #define SETUP_CLIENT_FILE   SETUP_CONFIG_DIR "/client.conf"
 #define SETUP_CA_FILE       SETUP_CONFIG_DIR "/ca.pem"
 #define SETUP_IDENTITY_FILE SETUP_CONFIG_DIR "/node.pem"
@@ -29,16 +31,35 @@
 #define SETUP_REMOVED_FILE SETUP_DATA_DIR "/removed"
 #define SETUP_TEMP_SUFFIX  ".kv-setup.tmp"
 #define SETUP_FSTAB        "/etc/fstab"
+#define SETUP_MOUNTINFO    "/proc/self/mountinfo"
+#define SETUP_TWO_MOUNTS   "%s and %s are separate mounts of one store, so cp and mv between them can destroy files"
 /* Identifies the files of kv setup on installed hosts, so it must not change. */
-#define SETUP_CONFIG_HEADER  "# Created by kv setup, which keeps your changes if this line remains."
-#define SETUP_SECOND_SETTING "second-password-file = \"" SETUP_PASSWORD_FILE ".second\""
-#define SETUP_MOUNT_RECORD   "# kv setup reset removes the mount at "
-#define SETUP_DIR_DEFAULT    "kvfs-setup"
+#define SETUP_CONFIG_HEADER "# Created by kv setup, which keeps your changes if this line remains."
+#define SETUP_MOUNT_RECORD  "# kv setup reset removes the mount at "
+#define SETUP_DIR_DEFAULT   "kvfs-setup"
 
+enum { SETUP_SENTINEL_PORT_OFFSET = KV_SENTINEL_PORT_DEFAULT - KV_PORT_DEFAULT };
 enum { SETUP_FILES_MAX = MEMBERS_MAX + 8, SETUP_DAYS_MAX = 3650 };
 
 /* The stages of setup_rotate.c. The numbers are stored. */
 enum rotation { ROTATION_NONE, ROTATION_ACCEPT, ROTATION_CLIENTS, ROTATION_SWITCH, ROTATION_WITHDRAW };
+
+/* The rows of setup_bucket_options. Those from OPTION_S3_ENDPOINT on apply only to S3. */
+enum bucket_option_id {
+    OPTION_BUCKET,
+    OPTION_MAX_SIZE,
+    OPTION_S3_ENDPOINT,
+    OPTION_S3_REGION,
+    OPTION_S3_ADDRESSING,
+    OPTION_S3_CREDENTIALS,
+    OPTION_S3_CA,
+    BUCKET_OPTIONS
+};
+
+/* An option that is not given is NULL. In a bundle, the value of a file's option is that file's text. */
+struct bucket_values {
+    const char *of[BUCKET_OPTIONS];
+};
 
 /* Stored as a JSON object. In store.json, second_password and identity are the new password and CA of a rotation. */
 struct bundle {
@@ -54,6 +75,7 @@ struct bundle {
     const char *replaces;        /* fingerprints of earlier passwords, CAs, server lists and "removed HOST", or NULL */
     int rotation;                /* enum rotation; only in store.json */
     int days;                    /* the --days of the running rotation, or 0; only in store.json */
+    struct bucket_values bucket; /* never in a client's bundle */
     const char *user;            /* in a team's bundle, the user that `password` belongs to; otherwise NULL */
 };
 
@@ -72,6 +94,7 @@ struct probed_server {
     const char *failure;      /* why the host could not be examined, or NULL */
     const char *revision;     /* "" if it has none */
     const char *new_password; /* the fingerprint of the running rotation's password, or "" */
+    const char *config;       /* the text of its kvcored.conf; NULL if it has lost that file */
     bool is_installed;        /* the host has a server */
     bool is_ours;             /* that server has the CA of the setup directory */
     bool is_foreign;          /* it has another CA */
@@ -82,11 +105,14 @@ struct probed_server {
 struct setup {
     struct cli *cli;
     const char *operand, *dir, *cache, *group;
+    struct bucket_values bucket;
     int days; /* 0 without --days */
     bool root_only, redis, no_start, skip_host_check;
+    bool is_bucket_ready; /* --bucket-ready */
 
     const char *name;       /* of --as; NULL for the host's first store */
     const char *config_dir; /* SETUP_CONFIG_DIR, or that of `name` */
+    bool is_public;         /* --public */
     bool is_private;        /* implies root_only */
     const char *limit;      /* of a team's directory, or NULL */
     bool has_dir, server_only, delete_data;
@@ -98,6 +124,8 @@ struct setup {
 
     struct bundle bundle;
     const char *team_files; /* the paths that setup_refresh_teams has found, each after a space, or NULL */
+    const char *fstab;      /* its text, as last read or written */
+    const char *records;    /* the text of each store's client.conf, as setup_read_fstab has found it */
     const char *locked_dir; /* or NULL */
     const char *ca_path;    /* of a memory file with the bundle's CA; NULL before the first setup_call */
     time_t expiry_s;        /* of the certificates that setup_write_directory is creating, or 0 */
@@ -118,6 +146,8 @@ const char *setup_format(struct setup *setup, const char *format, ...)
 /* Takes a string from malloc. */
 const char *setup_take(struct setup *setup, char *text);
 void setup_report(struct setup *setup, const char *format, ...) __attribute__((format(printf, 2, 3)));
+/* Returns the first line of *text without its line ending, and advances *text to the next. */
+const char *setup_next_line(struct setup *setup, const char **text);
 /* Quotes an argument of a suggested command, if a shell requires that. */
 const char *setup_quote(struct setup *setup, const char *text);
 /* Fails with "cannot ACTION PATH" and errno. */
@@ -197,6 +227,8 @@ const char *setup_config_path(struct setup *setup, const char *name);
 int setup_check_root(struct setup *setup);
 /* Reads setup->bundle from standard input, and checks that the caller is root. */
 int setup_receive_bundle(struct setup *setup, bool is_server);
+/* Like setup_plan_exact, but replaces an earlier password, key or CA of this store. */
+struct setup_file *setup_plan_credential(struct setup *setup, const char *path, mode_t mode, const char *text);
 /* Plans the CA, the password and client.conf, in that order. Returns the password's file, or NULL with a message. */
 struct setup_file *setup_plan_credentials(struct setup *setup);
 /* Commits the plan. Also writes or removes password.second, and its setting in the daemons' files. */
@@ -207,9 +239,15 @@ const char *setup_append_line(struct setup *setup, const char *text, const char 
  * setting `name` to `list`, so that the user's edits remain. Any other file is a conflict. */
 int setup_plan_config(struct setup *setup, struct setup_file *file, const char *settings, const char *name,
                       const char *list);
-/* Returns the quoted value of a setting in the text of a file that kv setup has written, or "". */
+/* Returns the value of a setting in the text of a configuration file, or "" (config_text_get). As in kvcored,
+ * `members = none` means no list. */
 const char *setup_find_setting(struct setup *setup, const char *text, const char *name);
+/* Returns whether a daemon with this configuration accepts the second password of a rotation. */
+bool setup_uses_second_password(struct setup *setup, const char *text);
 bool setup_has_systemd(void);
+/* Runs a program from $PATH with these descriptors as its standard input and output; without an output (-1), discards
+ * it. Returns the exit status, or a negative error. */
+int setup_spawn(struct setup *setup, const char *const *argv, int input, int output);
 /* Runs a program from $PATH, and discards its standard output. */
 int setup_run(struct setup *setup, const char *const *argv);
 #define SETUP_RUN(setup, ...) setup_run(setup, (const char *const[]){__VA_ARGS__, NULL})
@@ -222,6 +260,8 @@ int setup_call(struct setup *setup, const char *store, const struct kv_request *
 
 /* A personal client.conf of root may name another store. */
 #define SETUP_STORE_KV "env KV_CONFIG=" SETUP_CLIENT_FILE " kv"
+/* Takes the credentials from a server's files, for a kv command that has its own -s. */
+#define SETUP_LOGIN_OPTIONS "--password-file " SETUP_PASSWORD_FILE " --tls-ca-cert-file " SETUP_CA_FILE
 
 enum { SETUP_SSH_FAILED = 255 }; /* the exit status of ssh itself */
 
@@ -266,65 +306,157 @@ int setup_select_servers(struct setup *setup, const char *operand, const char *r
 /* Runs kv setup server on each entry, and stops at the first that fails. */
 int setup_install_servers(struct setup *setup, const char *const *entries);
 
-/* --- setup_client.c --- */
+/* --- setup_fstab.c --- */
 
+struct fstab_line {
+    const char *text;                   /* with its newline */
+    const char *rest;                   /* the lines after it */
+    const char *source, *dir, *options; /* unescaped */
+    bool is_kvfs;
+    bool is_bind; /* comes from setup_add_bind; `source` is then a mount point */
+};
+
+enum fstab_field { FSTAB_SOURCE = 0, FSTAB_OPTIONS = 3 };
+
+/* Loads setup->fstab and setup->records, which the functions below read. */
+int setup_read_fstab(struct setup *setup);
 /* Returns the comment by which client.conf records a mount point of kv setup client, without a newline. */
 const char *setup_format_mount_record(struct setup *setup, const char *dir);
+/* Returns the real path, or `path` if it has none. */
+const char *setup_resolve_path(struct setup *setup, const char *path);
+/* Advances to the next line that is not a comment. A zeroed `line` is at the start of setup->fstab. */
+bool setup_next_fstab_line(struct setup *setup, struct fstab_line *line);
+/* Likewise, to the next bind mount of the mount point `source`. */
+bool setup_next_bind(struct setup *setup, const char *source, struct fstab_line *line);
+/* Returns the first line for the mount point `dir`. If there is none, the result's `text` is NULL. */
+struct fstab_line setup_find_line(struct setup *setup, const char *dir);
+/* Likewise, but returns the source's line for a bind mount. */
+struct fstab_line setup_find_source_line(struct setup *setup, const char *dir);
 /* Escapes a field as fstab(5) requires. */
 const char *setup_escape_field(struct setup *setup, const char *text);
-/* Ignores the trailing slashes of `listed`, a path in a mount table. */
-bool setup_is_same_dir(const char *dir, const char *listed);
-/* Returns whether a path in a mount table is the command's mount point, whose real path is `dir`. */
-bool setup_is_mount_point(const struct setup *setup, const char *dir, const char *listed);
+/* Writes fstab with `text` instead of the line `old_text`. If that is NULL, appends `text`. */
+int setup_replace_line(struct setup *setup, const char *old_text, const char *text);
+/* Likewise for one field. Updates *line. */
+int setup_replace_field(struct setup *setup, struct fstab_line *line, enum fstab_field field, const char *value);
+/* Appends a line that shows the mount of `source` at `dir` too. */
+int setup_add_bind(struct setup *setup, const struct fstab_line *source, const char *dir);
+
+/* Finds the topmost mount at `dir`; its type is "" if there is none. Returns 1 for a kvfs, else 0 or an error. */
+int setup_find_mount(struct setup *setup, const char *dir, struct mountinfo_entry *ret_mount);
+/* Succeeds if nothing is mounted. Fails for a busy mount, and for another file system. */
+int setup_unmount(struct setup *setup, const char *dir);
+/* Likewise, but also succeeds for an automount point without a mount. */
+int setup_stop_mount(struct setup *setup, const char *dir);
+int setup_unmount_binds(struct setup *setup, const char *source);
 /* Mounts a line of fstab. */
 int setup_start_mount(struct setup *setup, const char *dir);
+/* If the store is mounted at `source`, makes each of its bind mounts in fstab show that mount. Only warns if another
+ * mount is in use at such a path. */
+int setup_start_binds(struct setup *setup, const char *source);
+
+/* --- setup_bucket_options.c --- */
+
+/* This line is in kvcored.conf while a store that has gained a bucket still has its earlier memory limit. */
+#define SETUP_PENDING_LIMIT "# kv setup sets maxmemory once every server can use the bucket.\n"
+
+enum { BUCKET_CHECKING_MS = 60000, BUCKET_POLL_MS = 250 };
+
+/* `state` is that of `kv info bucket`. */
+static inline bool setup_is_bucket_working(const char *state)
+{
+    return strcmp(state, "ok") == 0 || strcmp(state, "emptying") == 0;
+}
+
+extern const struct bucket_option {
+    const char *name;  /* of the option, and of the setting */
+    const char *field; /* in a bundle */
+    const char *file;  /* where a server has the value, or NULL if that is in kvcored.conf */
+} setup_bucket_options[BUCKET_OPTIONS];
+
+static inline bool setup_is_s3(const char *bucket) { return bucket && strncmp(bucket, "s3://", 5) == 0; }
+/* Validates the bucket of a bundle, except for the text of its files. */
+int setup_check_bucket(struct setup *setup, const struct bundle *bundle);
+/* Fails for a directory that the service cannot use. */
+int setup_check_bucket_path(struct setup *setup, const char *path, bool is_shared);
+/* Replaces the paths in setup->bucket by the text of those files. */
+int setup_read_bucket_files(struct setup *setup);
+/* Lets the servers overwrite each value in `old` that differs from that in setup->bundle. */
+void setup_allow_replacing_bucket(struct setup *setup, const struct bucket_values *old);
+/* Gives the bundle's values to the planned kvcored.conf, and plans their files. Keeps the operator's own settings. */
+int setup_plan_bucket_options(struct setup *setup, struct setup_file *config);
+
+/* --- setup_bucket_change.c --- */
+
+/* The bucket of a running node, before an installation. */
+struct bucket_backup {
+    const char *node;           /* its address; NULL if there is nothing to restore */
+    const char *config;         /* the text of kvcored.conf */
+    struct bucket_values files; /* the text of each option's file, or "" */
+    bool was_working, has_objects;
+};
+
+int setup_back_up_bucket(struct setup *setup, int port, struct bucket_backup *ret_backup);
+/* Fails if the reloaded node rejects the bucket's new options, or if a working bucket fails with them. */
+int setup_verify_bucket(struct setup *setup, const struct bucket_backup *backup);
+/* Reverts the bucket's options after a failure, and adds the result to its message. Returns -EIO. */
+int setup_restore_bucket(struct setup *setup, const struct bucket_backup *backup);
+
+/* --- setup_bucket.c --- */
+
+struct bucket_plan {
+    const char *dir; /* the real path of a bucket outside the data directory, or NULL */
+    bool is_shared;  /* the other members use that directory too */
+    bool is_changed; /* the service must restart */
+};
+
+/* Checks this host's disk, and adds the bundle's bucket to the planned kvcored.conf. Changes no file. */
+int setup_plan_bucket(struct setup *setup, struct setup_file *config, struct bucket_plan *ret_plan);
+/* Creates the directory, and writes or removes the service's drop-in. The plan of files must be empty. */
+int setup_install_bucket(struct setup *setup, const struct bucket_plan *plan);
+int setup_remove_drop_in(struct setup *setup);
+/* Deletes the objects of the stopped node. `config` is the text of its kvcored.conf. With `has_old_data`, the data
+ * directory from before a restore may still refer to the bucket. */
+int setup_delete_bucket(struct setup *setup, const char *config, const char *data_dir, bool has_old_data);
 
 /* --- setup_mount_point.c --- */
 
-/* Sets or clears the immutable attribute of the local directory at the real path `dir`, also under a mount. */
+/* Sets the immutable attribute of the local directory at the real path `dir`, also under a mount. */
 void setup_protect_mount_point(struct setup *setup, const char *dir);
+/* Clears it. Only warns if a line of fstab still uses `dir`. */
 void setup_release_mount_point(struct setup *setup, const char *dir);
-
-/* Warns that a reset leaves `dir` immutable, because fstab still uses it. */
-void setup_warn_if_immutable(struct setup *setup, const char *dir);
-/* Fails if a new mount would hide files. */
+/* Fails if a new mount would hide files, except with -o nonempty. */
 int setup_check_empty(struct setup *setup, const char *dir);
+/* Lets every user create files in the new store at `dir`. `mode` is that of its root, and comes from the store, because
+ * a mount that has just got a new password may not have logged in yet. */
+int setup_open_root(struct setup *setup, const char *dir, mode_t mode);
 
 /* --- setup_options.c --- */
 
 static inline bool setup_has_options(const struct setup *setup) { return *setup->options || *setup->unset; }
 /* Rejects the options that -o and --unset must not change. */
 int setup_check_option_names(struct setup *setup);
-/* Returns whether fstab has a kvfs at the command's mount point. */
-bool setup_is_in_fstab(struct setup *setup);
-/* Validates the options that the mount would have, and changes nothing. */
-int setup_check_options(struct setup *setup);
+/* Validates the options that the mount of `line` would have, and changes nothing. */
+int setup_check_options(struct setup *setup, const struct fstab_line *line);
 /* Applies --unset and then -o to a list of options. */
 const char *setup_merge_options(struct setup *setup, const char *list);
-/* Replaces the store's address in the mount point's line of fstab. */
-int setup_change_address(struct setup *setup, const char *store);
-/* Applies -o and --unset to the mount point's line in fstab, and to its mount. */
-int setup_change_options(struct setup *setup);
-
-/* --- setup_reset.c --- */
-
-/* Returns NULL for a comment or a blank line. The result is valid until the next call of getmntent(3). */
-const struct mntent *setup_parse_fstab_line(const char *line);
-/* Returns the type of the topmost mount at `dir`, "" if there is none, or NULL with a message. */
-const char *setup_find_mount_type(struct setup *setup, const char *dir);
-/* Succeeds if nothing is mounted. Fails for a busy mount, and for another file system. */
-int setup_unmount(struct setup *setup, const char *dir);
+/* Compares two lists of options, except for their order and for nonempty, which does not affect a running mount. */
+bool setup_has_same_options(struct setup *setup, const char *a, const char *b);
+/* Returns the options in `list` that control mounting at boot, each after a comma. */
+const char *setup_find_boot_options(struct setup *setup, const char *list);
+/* Applies -o and --unset to a line of fstab, to its mount, and to its bind mounts. */
+int setup_change_options(struct setup *setup, const struct fstab_line *line);
 
 /* --- setup_redis.c --- */
 
 /* Checks that this host can run kvproxy. */
 int setup_check_proxy(struct setup *setup);
-/* Plans kvproxy.conf, from the planned client.conf. *ret_config is a copy of that entry of the plan. */
-int setup_plan_proxy(struct setup *setup, struct setup_file *ret_config);
-/* Makes a running proxy from kv setup read the credentials again. */
-int setup_reload_proxy(struct setup *setup);
-/* Starts the service, after `config` has been committed. */
-int setup_start_proxy(struct setup *setup, const struct setup_file *config);
+/* Plans kvproxy.conf, from the planned client.conf. *ret_config is a copy of that entry of the plan. Without --redis,
+ * only updates the servers in a file from an earlier command; if there is none, leaves *ret_config unchanged. */
+int setup_plan_proxy(struct setup *setup, bool is_public, struct setup_file *ret_config);
+/* Makes a running proxy from kv setup read the credentials again. Without --redis, restarts it for new servers. */
+int setup_reload_proxy(struct setup *setup, const struct setup_file *config);
+/* Starts the service, after `config` has been committed. Without --redis, only checks its address. */
+int setup_start_proxy(struct setup *setup, bool is_public, const struct setup_file *config);
 
 /* --- setup_team.c --- */
 

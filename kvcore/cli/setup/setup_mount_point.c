@@ -13,7 +13,6 @@
 #include <linux/fs.h>
 #include <linux/magic.h>
 #include <linux/mount.h>
-#include <stdlib.h>
 #include <sys/ioctl.h>
 #include <sys/syscall.h>
 #include <sys/vfs.h>
@@ -24,10 +23,11 @@
 static int open_local_dir(struct setup *setup, const char *dir)
 {
     const int flags = O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC;
-    const char *type = setup_find_mount_type(setup, dir), *name = strrchr(dir, '/');
-    if (!type || !name)
+    const char *name = strrchr(dir, '/');
+    struct mountinfo_entry mount;
+    if (!name || setup_find_mount(setup, dir, &mount) < 0)
         return -EINVAL;
-    if (!*type) {
+    if (!*mount.type) {
         int fd = open(dir, flags);
         return fd < 0 ? -errno : fd;
     }
@@ -53,15 +53,18 @@ static int set_immutable(int fd, bool is_immutable)
     return ioctl(fd, FS_IOC_SETFLAGS, &flags) < 0 ? -errno : 1;
 }
 
-static bool has_entries(int fd)
+/* Returns 1 if the directory `path`, relative to `at`, is not empty; otherwise 0 or a negative errno. */
+static int has_entries(int at, const char *path)
 {
-    struct dirent **entries;
-    int count = scandirat(fd, ".", &entries, NULL, NULL);
-    for (int i = 0; i < count; i++)
-        free(entries[i]);
-    if (count >= 0)
-        free(entries);
-    return count > 2; /* . and .. */
+    int fd = openat(at, path, O_RDONLY | O_DIRECTORY | O_CLOEXEC), count = 0;
+    DIR *dir = fd < 0 ? NULL : fdopendir(fd);
+    if (!dir)
+        return -errno;
+    for (errno = 0; count <= 2 && readdir(dir);)
+        count++;
+    int rc = errno ? -errno : count > 2;
+    closedir(dir);
+    return rc;
 }
 
 static void warn_of_gaps(struct setup *setup, const char *dir, int fd)
@@ -71,7 +74,7 @@ static void warn_of_gaps(struct setup *setup, const char *dir, int fd)
         cli_error(setup->cli,
                   "warning: %s is on a tmpfs, so it is immutable only until the next boot; use a mount point on a disk",
                   dir);
-    if (has_entries(fd))
+    if (has_entries(fd, ".") > 0)
         cli_error(setup->cli,
                   "warning: the mount hides local files in %s, which programs can still change while the store is not "
                   "mounted. Unmount it, run `chattr -i` on it, move the files away, and repeat this command",
@@ -98,37 +101,52 @@ void setup_protect_mount_point(struct setup *setup, const char *dir)
 
 void setup_release_mount_point(struct setup *setup, const char *dir)
 {
-    int fd = open_local_dir(setup, dir), rc = fd < 0 ? fd : set_immutable(fd, false);
+    bool is_in_use = setup_find_line(setup, dir).text;
+    int flags = 0, fd = open_local_dir(setup, dir), rc = fd < 0 ? fd : is_in_use ? 0 : set_immutable(fd, false);
     if (rc > 0)
         setup_report(setup, "made %s writable again", dir);
-    if (rc < 0 && rc != -ENOENT)
+    if (rc < 0 && rc != -ENOENT && !is_in_use)
         cli_error(setup->cli, "warning: %s may still be immutable: %s; run `chattr -i` on it", dir, strerror(-rc));
-    if (fd >= 0)
-        close(fd);
-}
-
-void setup_warn_if_immutable(struct setup *setup, const char *dir)
-{
-    int flags = 0, fd = open_local_dir(setup, dir);
-    if (fd < 0)
-        return;
-    if (ioctl(fd, FS_IOC_GETFLAGS, &flags) == 0 && flags & FS_IMMUTABLE_FL)
+    if (rc == 0 && ioctl(fd, FS_IOC_GETFLAGS, &flags) == 0 && flags & FS_IMMUTABLE_FL)
         cli_error(setup->cli,
                   "warning: %s stays immutable, because another line of fstab uses it; to make it writable, unmount "
                   "it and run `chattr -i` on it",
                   dir);
-    close(fd);
+    if (fd >= 0)
+        close(fd);
 }
 
 int setup_check_empty(struct setup *setup, const char *dir)
 {
-    int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (fd < 0)
-        return setup_fail_errno(setup, "open", dir);
-    bool is_empty = !has_entries(fd);
-    close(fd);
-    if (is_empty)
+    int rc = has_entries(AT_FDCWD, dir);
+    if (rc < 0)
+        return errmsg_set(&setup->errmsg, rc, "cannot read %s: %s", dir, strerror(-rc));
+    if (rc == 0 || setup_list_has(setup->options, "nonempty"))
         return 0;
     return errmsg_set(&setup->errmsg, -EIO,
                       "%s is not empty, and the mount would hide its files; move them away, or add -o nonempty", dir);
+}
+
+/* A store that has keys, or whose root has another mode, keeps the permissions that its operator has chosen. The change
+ * goes through the mount, which sends it to every shard. */
+int setup_open_root(struct setup *setup, const char *dir, mode_t mode)
+{
+    int is_in_use = mode == 0755 ? has_entries(AT_FDCWD, dir) : 1;
+    if (is_in_use < 0)
+        return errmsg_set(&setup->errmsg, is_in_use, "cannot read %s: %s", dir, strerror(-is_in_use));
+
+    if (mode & S_IWOTH)
+        setup_report(setup, "Every user can create files in %s. Only root can use kv.", dir);
+    else if (is_in_use)
+        setup_report(
+            setup,
+            "The store is in use, so %s keeps its mode. To let every user create files there, run: chmod 1777 %s", dir,
+            dir);
+    else if (chmod(dir, 01777) == 0)
+        setup_report(setup, "Every user can now create files in %s. Only root can use kv.", dir);
+    else if (errno == EROFS)
+        setup_report(setup, "The mount is read-only, so %s keeps its mode.", dir);
+    else
+        return setup_fail_errno(setup, "change the mode of", dir);
+    return 0;
 }

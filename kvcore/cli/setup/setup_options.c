@@ -5,25 +5,15 @@
  */
 #include "kvcore/cli/setup/setup_internal.h"
 
-#include "kvcore/os/mount_table.h"
-
 #include <fnmatch.h>
-#include <mntent.h>
-#include <stdlib.h>
 
 /* Patterns for FNM_EXTMATCH. */
 #define OWN_OPTIONS        "@(_netdev|user|password|password-file|tls-ca-cert-file|gid|umask)"
 #define UNSUITABLE_OPTIONS "@(remount|bind|rbind|move|debug|keeper)"
+#define BOOT_OPTIONS       "@(noauto|nofail|x-systemd.*)"
 #define REPEATABLE_OPTIONS "@(notify|x-systemd.@(after|before|requires*|wants*|*-by))"
 
 enum { OPTIONS_BYTES_MAX = 2048 };
-
-struct fstab_line {
-    const char *dir;
-    const char *store; /* NULL if fstab has no kvfs at `dir` */
-    const char *options;
-    const char *before, *after; /* the rest of the file */
-};
 
 /* Returns the next option of a list, or NULL. An SELinux context can have commas within double quotes. */
 static const char *next_option(struct setup *setup, const char **list)
@@ -89,45 +79,19 @@ const char *setup_merge_options(struct setup *setup, const char *list)
     return *list ? list : "defaults";
 }
 
-static int find_line(struct setup *setup, struct fstab_line *line)
+bool setup_has_same_options(struct setup *setup, const char *a, const char *b)
 {
-    char *dir = realpath(setup->operand, NULL);
-    *line = (struct fstab_line){.dir = dir ? setup_take(setup, dir) : setup->operand, .options = ""};
-    const char *text = setup_read_text(setup, SETUP_FSTAB);
-    if (!text)
-        return -EINVAL;
-    for (const char *at = text; *(at += strspn(at, "\n")); at = strchrnul(at, '\n')) {
-        const char *row = setup_format(setup, "%.*s", (int)strcspn(at, "\n"), at);
-        const struct mntent *entry = setup_parse_fstab_line(row);
-        if (!entry || !setup_list_has("kvfs,fuse.kvfs", entry->mnt_type))
-            continue;
-        if (!setup_is_mount_point(setup, line->dir, entry->mnt_dir))
-            continue;
-        int type_end = 0, options_end = (int)strlen(row);
-        (void)sscanf(row, "%*s %*s %*s%n %*s%n", &type_end, &options_end);
-        line->store = setup_format(setup, "%s", entry->mnt_fsname);
-        line->options = setup_format(setup, "%s", entry->mnt_opts);
-        line->before = setup_format(setup, "%.*s", (int)(at + type_end - text), text);
-        line->after = at + options_end;
-        break;
-    }
-    return 0;
+    return !*unset_options(setup, a, append_option(setup, b, "nonempty")) &&
+           !*unset_options(setup, b, append_option(setup, a, "nonempty"));
 }
 
-/* For a line that the command has found before. */
-static int find_line_again(struct setup *setup, struct fstab_line *line)
+const char *setup_find_boot_options(struct setup *setup, const char *list)
 {
-    if (find_line(setup, line) < 0)
-        return -EINVAL;
-    if (!line->store)
-        return errmsg_set(&setup->errmsg, -ENOENT, SETUP_FSTAB " has changed meanwhile; repeat the command");
-    return 0;
-}
-
-bool setup_is_in_fstab(struct setup *setup)
-{
-    struct fstab_line line;
-    return find_line(setup, &line) == 0 && line.store;
+    const char *result = "";
+    for (const char *option; (option = next_option(setup, &list));)
+        if (fnmatch(BOOT_OPTIONS, option, FNM_EXTMATCH) == 0)
+            result = setup_format(setup, "%s,%s", result, option);
+    return result;
 }
 
 int setup_check_option_names(struct setup *setup)
@@ -165,101 +129,92 @@ static int check_unset(struct setup *setup, const char *options)
 
 /* A fake mount lets kvfs itself validate the options, without connecting to the store. It names /proc, because the
  * real mount point may be missing or in use. */
-int setup_check_options(struct setup *setup)
+int setup_check_options(struct setup *setup, const struct fstab_line *line)
 {
-    struct fstab_line line;
-    if (find_line(setup, &line) < 0)
-        return -EINVAL;
-    bool is_new_cache = !line.store && setup->bundle.cache;
-    if (check_unset(setup, is_new_cache ? "lazydirtimes" : line.options) < 0)
+    bool is_new_cache = !line->is_kvfs && setup->bundle.cache;
+    const char *store = line->source, *installed = line->is_kvfs ? line->options : "";
+    if (check_unset(setup, is_new_cache ? "lazydirtimes" : installed) < 0)
         return -ENOENT;
-    const char *options = append_option(setup, "nonempty", setup_merge_options(setup, line.options));
+
+    const char *options = append_option(setup, "nonempty", setup_merge_options(setup, installed));
     if (setup->bundle.servers) {
-        line.store = setup_format(setup, "kvs://%s", setup->bundle.servers);
+        store = setup_format(setup, "kvs://%s", setup->bundle.servers);
         options = unset_options(setup, options, "password-file,tls-ca-cert-file"); /* may not be installed yet */
     }
-    if (SETUP_RUN(setup, "mount", "--fake", "-t", "kvfs", "-o", options, line.store, "/proc") < 0)
+    if (SETUP_RUN(setup, "mount", "--fake", "-t", "kvfs", "-o", options, store, "/proc") < 0)
         return errmsg_set(&setup->errmsg, -EINVAL, "nothing was changed: the check of the options failed");
     return 0;
 }
 
-/* A bind mount does not make umount(8) fail, but it would keep the daemon running with the old options. */
-static int check_bind_mounts(struct setup *setup, const char *dir)
+/* A bind mount of the user does not make umount(8) fail, but it would keep the daemon running with the old options. */
+static int check_bind_mounts(struct setup *setup, const struct mountinfo_entry *mount)
 {
     struct mountinfo_entry entry;
-    const char *device = "", *table = setup_read_text(setup, "/proc/self/mountinfo");
-    if (!table)
-        return -EIO;
+    const char *table = setup_read_text(setup, SETUP_MOUNTINFO);
     for (const char *at = table; mount_table_next(&at, &entry);)
-        if (strcmp(entry.path, dir) == 0)
-            device = setup_format(setup, "%s", entry.device);
-    for (const char *at = table; mount_table_next(&at, &entry);)
-        if (strcmp(entry.device, device) == 0 && strcmp(entry.path, dir) != 0)
+        if (strcmp(entry.device, mount->device) == 0 && strcmp(entry.path, mount->path) != 0)
             return errmsg_set(&setup->errmsg, -EBUSY, "%s is busy; unmount its bind mount %s, and repeat the command",
-                              dir, entry.path);
-    return 0;
+                              mount->path, entry.path);
+    return table ? 0 : -EIO;
 }
 
-static int write_options(struct setup *setup, const struct fstab_line *line, const char *options)
+static int mount_with_options(struct setup *setup, struct fstab_line *line, const char *options)
 {
-    struct setup_file *file = setup_plan(setup, SETUP_FSTAB, 0644);
-    if (!file)
-        return -EINVAL;
-    file->text = setup_format(setup, "%s %s%s", line->before, setup_escape_field(setup, options), line->after);
-    return setup_commit(setup);
+    setup->file_count = 0; /* after a failed attempt */
+    return setup_replace_field(setup, line, FSTAB_OPTIONS, options) < 0 ? -EIO : setup_start_mount(setup, line->dir);
+}
+
+/* Keeps the options that the user has added to the line of a bind mount. */
+static int update_binds(struct setup *setup, const struct fstab_line *source, const char *options)
+{
+    const char *removed = setup_find_boot_options(setup, source->options);
+    const char *added = setup_find_boot_options(setup, options);
+    for (struct fstab_line line = {0}; setup_next_bind(setup, source->dir, &line);) {
+        struct fstab_line edited = line;
+        const char *list = setup_format(setup, "%s%s", unset_options(setup, line.options, removed), added);
+        if (strcmp(list, line.options) != 0 && setup_replace_field(setup, &edited, FSTAB_OPTIONS, list) < 0)
+            return -EIO;
+    }
+    return 0;
 }
 
 /* Some errors appear only in a real mount, such as a port that is in use. */
 static int replace_options(struct setup *setup, const struct fstab_line *line, const char *options)
 {
-    if (write_options(setup, line, options) == 0 && setup_start_mount(setup, line->dir) == 0)
-        return 0;
+    struct fstab_line edited = *line;
+    if (mount_with_options(setup, &edited, options) == 0) {
+        setup_report(setup, "mounted %s with %s", line->dir, options);
+        return update_binds(setup, line, options);
+    }
+
     const struct errmsg cause = setup->errmsg;
-    setup->file_count = 0;
-    if (write_options(setup, line, line->options) < 0 || setup_start_mount(setup, line->dir) < 0)
+    if (mount_with_options(setup, &edited, line->options) < 0)
         return errmsg_set(&setup->errmsg, -EIO, "%s; %s is not mounted, because its previous options failed too",
                           cause.text, line->dir);
     return errmsg_set(&setup->errmsg, -EIO, "%s; mounted %s with its previous options", cause.text, line->dir);
 }
 
-int setup_change_address(struct setup *setup, const char *store)
+int setup_change_options(struct setup *setup, const struct fstab_line *line)
 {
-    struct fstab_line line;
-    int rc = find_line_again(setup, &line);
-    if (rc < 0)
-        return rc;
-    const char *newline = strrchr(line.before, '\n'), *address = newline ? newline + 1 : line.before;
-    address += strspn(address, " \t");
-    line.before = setup_format(setup, "%.*s%s%s", (int)(address - line.before), line.before, store,
-                               address + strcspn(address, " \t"));
-    return write_options(setup, &line, line.options);
-}
-
-int setup_change_options(struct setup *setup)
-{
-    struct fstab_line line;
-    int rc = find_line_again(setup, &line);
-    if (rc < 0)
-        return rc;
-    const char *type = setup_find_mount_type(setup, line.dir);
-    if (!type)
-        return -EINVAL;
-    const char *options = setup_merge_options(setup, line.options);
-    bool is_mounted = strcmp(type, "fuse.kvfs") == 0;
-    if (is_mounted && strcmp(options, line.options) == 0) {
+    struct mountinfo_entry mount;
+    const char *options = setup_merge_options(setup, line->options);
+    int is_mounted = setup_find_mount(setup, line->dir, &mount);
+    if (is_mounted > 0 && strcmp(options, line->options) == 0) {
         setup_report(setup,
                      "kept the mount at %s, because " SETUP_FSTAB
                      " needs no change. To apply your own edit of that file, unmount and repeat the command.",
-                     line.dir);
-        return 0;
+                     line->dir);
+        return setup_start_binds(setup, line->dir);
     }
-    if (is_mounted && check_bind_mounts(setup, line.dir) < 0)
-        return -EBUSY;
-    if (strcmp(type, "autofs") != 0) /* an automount point without a mount has nothing to unmount */
-        rc = setup_unmount(setup, line.dir);
+
+    int rc = is_mounted < 0 ? is_mounted : setup_unmount_binds(setup, line->dir);
+    if (rc == 0 && is_mounted)
+        rc = check_bind_mounts(setup, &mount);
     if (rc == 0)
-        rc = replace_options(setup, &line, options);
+        rc = setup_stop_mount(setup, line->dir);
     if (rc == 0)
-        setup_report(setup, "mounted %s with %s", line.dir, options);
-    return rc;
+        rc = replace_options(setup, line, options);
+
+    /* The bind mounts return after a failure too. */
+    return setup_start_binds(setup, line->dir) < 0 ? -EIO : rc;
 }

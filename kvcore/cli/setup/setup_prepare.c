@@ -1,7 +1,7 @@
 /* kv setup init, add and renew: maintain the setup directory. Its files are written in this order:
  *
  *   revisions      see setup_probe.c
- *   store.json     the servers, the cache size, and the state of a rotation
+ *   store.json     the servers, the cache size, the bucket, and the state of a rotation
  *   password
  *   ca.key         the CA's certificate and private key; missing after `init --from`, until the CA is rotated
  *   ca.pem         the certificate alone. Once it exists, no lost password or key is generated again: hosts may use it.
@@ -216,6 +216,8 @@ static int plan_bundle(struct setup *setup, const struct bundle *common, const c
         bundle.second_password = common->password;
     }
     bundle.server = entry;
+    if (entry)
+        bundle.bucket = setup->bundle.bucket;
     bundle.identity = entry && old.server && strcmp(old.server, entry) == 0 ? old.identity : NULL;
     if (entry && !setup_list_has(bundle.servers, entry))
         bundle.shards = setup_find_shard(setup, entry);
@@ -276,19 +278,42 @@ const char *setup_dir_option(struct setup *setup)
     return setup_format(setup, " --dir %s", setup_quote(setup, setup->dir));
 }
 
+/* An existing cache may gain, change or lose its bucket. */
+static int set_bucket(struct setup *setup)
+{
+    const struct bucket_values old = setup->bundle.bucket;
+    setup->bundle.bucket = setup->bucket;
+    if (setup_check_bucket(setup, &setup->bundle) < 0)
+        return -EINVAL;
+
+    setup_allow_replacing_bucket(setup, &old);
+    if (old.of[OPTION_BUCKET] && !setup->bucket.of[OPTION_BUCKET])
+        setup_report(setup, "%s no longer has the bucket %s. An installed server keeps it until you edit kvcored.conf.",
+                     setup->dir, old.of[OPTION_BUCKET]);
+    return 0;
+}
+
 int setup_init(struct setup *setup)
 {
     struct bundle *bundle = &setup->bundle;
     if (setup->from)
         return setup_recover(setup);
-    if (setup_open_directory(setup, true) < 0)
+    if (setup_read_bucket_files(setup) < 0 || setup_open_directory(setup, true) < 0)
         return -EINVAL;
     if (!bundle->servers)
         *bundle = (struct bundle){.servers = setup->operand, .cache = setup->cache};
     else if (access(setup_dir_path(setup, "ca.pem"), F_OK) == 0 && access(setup_dir_path(setup, "ca.key"), F_OK) < 0)
         return fail_without_ca_key(setup);
-    if (strcmp(bundle->servers, setup->operand) != 0 ||
-        strcmp(bundle->cache ? bundle->cache : "", setup->cache ? setup->cache : "") != 0)
+
+    bool becomes_cache = !bundle->cache && setup->bucket.of[OPTION_BUCKET];
+    bool has_same_cache = strcmp(bundle->cache ? bundle->cache : "", setup->cache ? setup->cache : "") == 0;
+    bool has_same_servers = strcmp(bundle->servers, setup->operand) == 0;
+    if (has_same_servers && bundle->cache && setup->cache && !has_same_cache)
+        return errmsg_set(&setup->errmsg, -EEXIST,
+                          "%s already describes a cache of %s, so repeat --cache %s. To change the memory of the "
+                          "running cache, run `kv config set --save maxmemory %s` on a server",
+                          setup->dir, bundle->cache, bundle->cache, setup->cache);
+    if (!has_same_servers || !(has_same_cache || becomes_cache))
         return errmsg_set(
             &setup->errmsg, -EEXIST,
             "%s already describes %s on %s; use --dir for another store, or `kv setup add` for another "
@@ -296,8 +321,14 @@ int setup_init(struct setup *setup)
             "reached, and `kv setup reset --dir %s` here",
             setup->dir, bundle->cache ? setup_format(setup, "a cache of %s", bundle->cache) : "a store",
             bundle->servers, setup_quote(setup, setup->dir));
-    if (setup_write_directory(setup, false) < 0)
+
+    bundle->cache = setup->cache;
+    if (set_bucket(setup) < 0 || setup_write_directory(setup, false) < 0)
         return -EINVAL;
+
+    if (becomes_cache)
+        setup_report(setup, "Warning: `kv setup apply` makes this store a cache, which can evict any file. First "
+                            "protect each directory that must stay with `kv policy --evict never`.");
     setup_report(setup, "Next, run:");
     setup_report(setup, "  kv setup apply%s", setup_dir_option(setup));
     setup_report(setup, "  ssh root@CLIENT kv setup client --private /mnt/kv < %s",
@@ -347,14 +378,17 @@ int setup_add(struct setup *setup)
         return errmsg_set(&setup->errmsg, -EINVAL,
                           "%s describes a single server; give it replicas with `kv setup add` before you add a shard",
                           setup->dir);
-    if ((setup->is_shard ? add_shard : add_members)(setup, entries) < 0 || setup_write_directory(setup, false) < 0)
+    if ((setup->is_shard ? add_shard : add_members)(setup, entries) < 0)
         return -EINVAL;
+    if (setup_check_bucket(setup, &setup->bundle) < 0 || setup_write_directory(setup, false) < 0)
+        return -EINVAL;
+
+    if (!setup->is_shard && !setup->shard_of) /* this command connects to no host, so it cannot tell */
+        setup_report(setup, "If all earlier servers are destroyed, first run `kv setup remove --force`; see "
+                            "\"Restore onto new hosts\" in docs/operating/recovery.md.");
     setup_report(setup, "Next, run: kv setup apply%s %s", setup_dir_option(setup), setup->operand);
     if (setup->is_shard)
         setup_report(setup, "Then, as root on a server: kv cluster add %s", setup->operand);
-    else if (!setup->shard_of) /* this command connects to no host, so it cannot tell */
-        setup_report(setup, "If the earlier servers are destroyed, run `kv setup remove --force` before that; see "
-                            "\"Restore onto new hosts\" in docs/operating/recovery.md.");
     return 0;
 }
 

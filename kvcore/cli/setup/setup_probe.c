@@ -12,13 +12,14 @@
 
 #include "kvcore/tls/authority.h"
 
-#define NO_SERVER "none"
-/* Prints a line for each fact in setup_probe_server, and then the CA. */
+#define NO_SERVER     "none"
+#define CONFIG_MARKER "kv-setup-config"
+/* Prints a line for each fact in setup_probe_server, then the CA, and then kvcored.conf if it exists. */
 #define PROBE_COMMAND                                                                                                  \
     "sh -c 'echo $(ls " SETUP_DATA_DIR "/shard.conf 2>/dev/null); "                                                    \
     "test -e " SETUP_IDENTITY_FILE " || exec echo " NO_SERVER "; cd " SETUP_CONFIG_DIR "; "                            \
     "for line in 1 2; do echo $(sed -n ${line}p revision 2>/dev/null); done; "                                         \
-    "echo $(grep -cs \"^ *members\" kvcored.conf); cat ca.pem'"
+    "cat ca.pem && if test -r kvcored.conf; then echo " CONFIG_MARKER "; cat kvcored.conf; fi'"
 
 /* During a rotation, either side may have the old CA, both, or only the new one. */
 static bool shares_ca(const char *a, const char *b) { return authority_has_signed(a, b) || authority_has_signed(b, a); }
@@ -29,14 +30,6 @@ bool setup_is_own_ca(struct setup *setup, const char *installed)
     return ca && shares_ca(installed, ca);
 }
 
-static const char *next_line(struct setup *setup, const char **text)
-{
-    const char *line = setup_take(setup, strndup(*text, strcspn(*text, "\n")));
-    *text += strlen(line);
-    *text += **text == '\n';
-    return line;
-}
-
 struct probed_server setup_probe_server(struct setup *setup, const char *entry, const char *ca)
 {
     const char *output = "";
@@ -45,15 +38,21 @@ struct probed_server setup_probe_server(struct setup *setup, const char *entry, 
         server.failure = setup_format(setup, "cannot read %s on %s through ssh", SETUP_CONFIG_DIR, entry);
         return server;
     }
-    server.has_shard = *next_line(setup, &output);
+    server.has_shard = *setup_next_line(setup, &output);
     if (strcmp(output, NO_SERVER "\n") == 0)
         return server;
     server.is_installed = true;
-    server.revision = next_line(setup, &output);
-    server.new_password = next_line(setup, &output);
-    server.has_members = strcmp(next_line(setup, &output), "0") != 0;
-    server.is_ours = shares_ca(output, ca);
-    server.is_foreign = *output && !server.is_ours;
+    server.revision = setup_next_line(setup, &output);
+    server.new_password = setup_next_line(setup, &output);
+
+    /* A server that has lost its kvcored.conf must not be taken for a single server. */
+    const char *marker = strstr(output, CONFIG_MARKER "\n");
+    server.config = marker ? marker + strlen(CONFIG_MARKER "\n") : NULL;
+    server.has_members = !server.config || *setup_find_setting(setup, server.config, "members");
+
+    const char *host_ca = marker ? setup_take(setup, strndup(output, (size_t)(marker - output))) : output;
+    server.is_ours = shares_ca(host_ca, ca);
+    server.is_foreign = *host_ca && !server.is_ours;
     return server;
 }
 
@@ -139,7 +138,7 @@ static const char *read_latest_revision(struct setup *setup)
     if (!known)
         return NULL;
     while (*known) {
-        const char *line = next_line(setup, &known);
+        const char *line = setup_next_line(setup, &known);
         size_t len = strspn(line, "0123456789abcdef"); /* the revision becomes part of a shell command */
         if (len)
             latest = setup_format(setup, "%.*s", (int)len, line);

@@ -13,44 +13,34 @@ struct recovery {
     const char *unreachable; /* a server that has got no bundle, or NULL */
 };
 
-static const char *first_line(struct setup *setup, const char *text)
-{
-    return setup_take(setup, strndup(text, strcspn(text, "\r\n")));
-}
-
-/* Returns a value that has no spaces, without its quotes, or "". The operator may have edited the line. */
-static const char *find_simple_value(struct setup *setup, const char *config, const char *name)
-{
-    const char *prefix = setup_format(setup, "\n%s", name);
-    for (const char *at = config; (at = strstr(at, prefix));) {
-        at += strlen(prefix);
-        size_t skipped = strspn(at, " \t=\"'");
-        if (skipped)
-            return setup_take(setup, strndup(at + skipped, strcspn(at + skipped, " \t\r\n\"'#")));
-    }
-    return "";
-}
-
-static bool has_second_setting(const char *config) { return strstr(config, "\n" SETUP_SECOND_SETTING); }
-
 /* Sets the CA of `server`, and the password that it sends. */
 static int fetch_credentials(struct setup *setup, const char *entry, struct bundle *server)
 {
     const char *password;
     if (setup_fetch(setup, entry, "password", &password) != 0 || setup_fetch(setup, entry, "ca.pem", &server->ca) != 0)
         return -EIO;
-    server->password = first_line(setup, password);
+    server->password = setup_next_line(setup, &password);
     return 0;
 }
 
-/* *ret_config is NULL if the server has lost the file. A failure of ssh does not show that, so it is an error. */
-static int fetch_config(struct setup *setup, const char *entry, const char **ret_config)
+/* Settings that `init` would reject stay only in the server's file, as while its bucket is being emptied. */
+static int adopt_bucket(struct setup *setup, const char *config)
 {
-    const char *config;
-    int status = setup_fetch(setup, entry, "kvcored.conf", &config);
-    if (status < 0 || status == SETUP_SSH_FAILED)
-        return -EIO;
-    *ret_config = status == 0 ? config : NULL;
+    struct bundle store = setup->bundle;
+    for (int i = 0; i < BUCKET_OPTIONS; i++) {
+        const struct bucket_option *option = &setup_bucket_options[i];
+        const char *value = setup_find_setting(setup, config, option->name);
+        if (!*value || (option->file && strcmp(value, option->file) != 0))
+            continue;
+
+        if (option->file && setup_fetch(setup, setup->from, strrchr(option->file, '/') + 1, &value) != 0)
+            return -EIO;
+        if (json_array_append_new(setup->strings, json_string(value)) == 0) /* a bundle needs UTF-8 */
+            store.bucket.of[i] = value;
+    }
+
+    if (setup_check_bucket(setup, &store) == 0)
+        setup->bundle = store;
     return 0;
 }
 
@@ -65,18 +55,20 @@ static int fetch_store(struct setup *setup, struct bundle *common)
         return -EIO;
     if (fetch_credentials(setup, setup->from, common) < 0)
         return -EIO;
-    if (has_second_setting(config) && setup_fetch(setup, setup->from, "password.second", &second) != 0)
+    if (setup_uses_second_password(setup, config) && setup_fetch(setup, setup->from, "password.second", &second) != 0)
         return -EIO;
     if (second) { /* clients may send it already, so the rotation continues */
-        store->second_password = common->second_password = first_line(setup, second);
+        store->second_password = common->second_password = setup_next_line(setup, &second);
         store->rotation = ROTATION_ACCEPT;
     }
-    const char *size = find_simple_value(setup, config, "maxmemory");
-    if (*size && strcmp(find_simple_value(setup, config, "maxmemory-policy"), "allkeys-lru") == 0)
+    const char *size = setup_find_setting(setup, config, "maxmemory");
+    if (*size && strcmp(setup_find_setting(setup, config, "maxmemory-policy"), "allkeys-lru") == 0)
         store->cache = common->cache = size;
     const char *address = setup_find_setting(setup, client, "store"), *scheme_end = strstr(address, "://");
     store->servers = scheme_end ? scheme_end + strlen("://") : address;
-    return strstr(config, "\nmembers") ? setup_fetch_shards(setup, setup->from, store) : 0;
+    if (adopt_bucket(setup, config) < 0)
+        return -EIO;
+    return *setup_find_setting(setup, config, "members") ? setup_fetch_shards(setup, setup->from, store) : 0;
 }
 
 /* Loads an existing store.json into *ret_old. Returns whether the servers' state may replace the directory's files. */
@@ -219,18 +211,16 @@ static int compare_passwords(struct setup *setup, const struct bundle *named, co
 }
 
 /* Also lets the next rotation replace what an interrupted one has left on the server. */
-static int compare_server(struct setup *setup, struct recovery *recovery, const char *entry)
+static int compare_server(struct setup *setup, struct recovery *recovery, const struct probed_server *server)
 {
     const struct bundle *named = &recovery->common;
     struct bundle other = {0};
-    const char *config, *second;
-    const char *print_second = "sh -c 'cat " SETUP_PASSWORD_FILE ".second 2>/dev/null || true'";
-    if (fetch_config(setup, entry, &config) < 0 || fetch_credentials(setup, entry, &other) < 0)
+    const char *entry = server->entry, *config = server->config, *second;
+    const char *print_second = "sh -c 'cat " SETUP_SECOND_FILE " 2>/dev/null || true'";
+    if (fetch_credentials(setup, entry, &other) < 0 || setup_run_on(setup, entry, print_second, NULL, &second) != 0)
         return setup_fail_on_host(setup);
-    if (setup_run_on(setup, entry, print_second, NULL, &second) != 0)
-        return setup_fail_on_host(setup);
-    second = first_line(setup, second);
-    bool uses_second = !config || has_second_setting(config); /* a lost file may have had the setting */
+    second = setup_next_line(setup, &second);
+    bool uses_second = !config || setup_uses_second_password(setup, config); /* a lost file may have had the setting */
     if (*second && uses_second)
         other.second_password = second;
     if (compare_passwords(setup, named, entry, &other) < 0)
@@ -276,7 +266,7 @@ static int compare_servers(struct setup *setup, struct recovery *recovery)
     if (check_shared_ca(setup) < 0)
         return -ESTALE;
     for (int i = 0; i < setup->probed_count; i++)
-        if (setup->probed[i].is_ours && compare_server(setup, recovery, setup->probed[i].entry) < 0)
+        if (setup->probed[i].is_ours && compare_server(setup, recovery, &setup->probed[i]) < 0)
             return -EIO;
     return 0;
 }
@@ -306,9 +296,8 @@ static const char *find_kept_identity(struct setup *setup, const char *entry)
 static int plan_server(struct setup *setup, struct recovery *recovery, const struct probed_server *server)
 {
     struct bundle bundle = recovery->common;
-    const char *config = NULL, *entry = server->entry, *shard = setup_find_shard(setup, entry);
-    bool is_reachable = server->is_ours && fetch_config(setup, entry, &config) == 0;
-    if (!is_reachable || setup_fetch(setup, entry, "node.pem", &bundle.identity) != 0) {
+    const char *entry = server->entry, *shard = setup_find_shard(setup, entry);
+    if (!server->is_ours || setup_fetch(setup, entry, "node.pem", &bundle.identity) != 0) {
         bundle.identity = recovery->replaces_files ? find_kept_identity(setup, entry) : NULL;
         if (bundle.identity)
             setup_report(setup, "%s could not be read, so its file keeps an earlier certificate. Run: kv setup renew%s",
@@ -319,10 +308,11 @@ static int plan_server(struct setup *setup, struct recovery *recovery, const str
         return 0;
     }
     /* The store reports its members in another order, and a shard forms again only if all lists are equal. */
-    const char *members = config ? setup_find_setting(setup, config, "members") : "";
+    const char *members = server->is_ours && server->config ? setup_find_setting(setup, server->config, "members") : "";
     if (*members && strcmp(members, shard) != 0)
         setup_allow_replacing(setup, members);
     bundle.server = entry;
+    bundle.bucket = setup->bundle.bucket;
     bundle.shards = setup_list_has(bundle.servers, entry) ? NULL : shard;
     bundle.replaces = setup->bundle.replaces;
     return plan_file(setup, recovery, setup_bundle_path(setup, entry), setup_encode_bundle(setup, &bundle));
@@ -350,10 +340,12 @@ static int continue_history(struct setup *setup, const struct bundle *old, const
     if (!old_password)
         return -EINVAL;
     setup->bundle.replaces = old->replaces;
-    if (*old_password && strcmp(first_line(setup, old_password), password) != 0)
+    const char *rest = old_password;
+    if (*old_password && strcmp(setup_next_line(setup, &rest), password) != 0)
         setup_allow_replacing(setup, old_password);
     if (strcmp(old->servers, setup->bundle.servers) != 0)
         setup_allow_replacing(setup, old->servers);
+    setup_allow_replacing_bucket(setup, &old->bucket);
     return 0;
 }
 

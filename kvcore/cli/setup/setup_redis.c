@@ -8,14 +8,12 @@
  */
 #include "kvcore/cli/setup/setup_internal.h"
 
-#define CONFIG_FILE    SETUP_CONFIG_DIR "/kvproxy.conf"
-#define ADDRESS        "127.0.0.1:6379"
-#define LISTEN_SETTING "listen = {\"" ADDRESS "\"}"
-#define SOCKET_DIR     "/run/kvproxy"
-#define SOCKET_PATH    SOCKET_DIR "/kvproxy.sock"
-#define UNIX_SETTING   "unix = \"" SOCKET_PATH "\""
+#include "kvcore/config/config_text.h"
 
-static bool has_private_password(const struct setup *setup) { return setup->group || setup->root_only; }
+#define CONFIG_FILE SETUP_CONFIG_DIR "/kvproxy.conf"
+#define ADDRESS     "127.0.0.1:6379"
+#define SOCKET_DIR  "/run/kvproxy"
+#define SOCKET_PATH SOCKET_DIR "/kvproxy.sock"
 
 int setup_check_proxy(struct setup *setup)
 {
@@ -29,14 +27,6 @@ int setup_check_proxy(struct setup *setup)
     return 0;
 }
 
-static bool has_only_comments(const char *text)
-{
-    for (; *(text += strspn(text, " \t\r\n")); text += strcspn(text, "\n"))
-        if (*text != '#')
-            return false;
-    return true;
-}
-
 /* The operator may have changed the servers in client.conf since the bundle was made. */
 static const char *find_store(struct setup *setup)
 {
@@ -46,37 +36,44 @@ static const char *find_store(struct setup *setup)
     return "";
 }
 
-int setup_plan_proxy(struct setup *setup, struct setup_file *ret_config)
+int setup_plan_proxy(struct setup *setup, bool is_public, struct setup_file *ret_config)
 {
     const char *store = find_store(setup), *comments = "";
-    if (!*store)
+    const char *installed = setup_read_text(setup, setup_config_path(setup, "kvproxy.conf"));
+    if (!setup->redis && !(installed && strstr(installed, SETUP_CONFIG_HEADER)))
+        return installed ? 0 : -EINVAL;
+    if (setup->redis && !*store)
         return errmsg_set(&setup->errmsg, -EINVAL, "--redis needs a line store = \"ADDRESS\" in " SETUP_CLIENT_FILE);
     struct setup_file *file = setup_plan(setup, CONFIG_FILE, 0644);
     if (!file)
         return -EINVAL;
-    if (file->text && has_only_comments(file->text)) { /* as in the package's file */
+    if (file->text && !*setup_take(setup, config_text_list(file->text))) { /* the package's file has only comments */
         comments = setup_format(setup, "\n%s", file->text);
         file->text = NULL;
     }
-    const char *listen = has_private_password(setup) ? UNIX_SETTING "\nunix-any-user = yes" : LISTEN_SETTING;
+    const char *listen = is_public ? "listen = {\"" ADDRESS "\"}" : "unix = \"" SOCKET_PATH "\"\nunix-any-user = yes";
     const char *settings =
         setup_format(setup, "store = \"%s\"\n%s\n" SETUP_ACCESS_SETTINGS "%s", store, listen, comments);
-    int rc = setup_plan_config(setup, file, settings, "store", store);
+    int rc = *store ? setup_plan_config(setup, file, settings, "store", store) : 0;
     if (rc == 0)
         *ret_config = *file;
     return rc;
 }
 
-/* The service reads copies of the password and the CA, which only a reload renews. */
-int setup_reload_proxy(struct setup *setup)
+static bool has_changed(const struct setup_file *file)
 {
-    const struct setup_file *file = setup_plan(setup, setup_config_path(setup, "kvproxy.conf"), 0644);
-    setup->file_count--;
-    if (!file || !file->text || !strstr(file->text, SETUP_CONFIG_HEADER) || !setup_has_systemd())
-        return file ? 0 : -EINVAL;
+    return !file->old_text || strcmp(file->old_text, file->text) != 0;
+}
+
+/* The service reads copies of the password and the CA, which only a reload renews. */
+int setup_reload_proxy(struct setup *setup, const struct setup_file *config)
+{
+    if (!config->text || !setup_has_systemd())
+        return 0;
     if (SETUP_RUN(setup, "systemctl", "--quiet", "is-active", "kvproxy") < 0) /* the unit may be missing */
         return 0;
-    return SETUP_RUN(setup, "systemctl", "try-reload-or-restart", "kvproxy");
+    bool restarts = has_changed(config) && !setup->redis; /* with --redis, setup_start_proxy does that */
+    return SETUP_RUN(setup, "systemctl", restarts ? "try-restart" : "try-reload-or-restart", "kvproxy");
 }
 
 /* A service that fails to start is stopped and disabled. It could otherwise take the port from a Redis that uses it
@@ -91,16 +88,23 @@ static int start_service(struct setup *setup, bool restarts)
 }
 
 /* A restart disconnects the applications, so it needs a reason. */
-int setup_start_proxy(struct setup *setup, const struct setup_file *config)
+int setup_start_proxy(struct setup *setup, bool is_public, const struct setup_file *config)
 {
-    bool has_changed = !config->old_text || strcmp(config->old_text, config->text) != 0;
-    bool has_socket = strstr(config->text, "\n" UNIX_SETTING);
+    const char *listen = setup_find_setting(setup, config->text, "listen");
+    if (!is_public && *listen)
+        setup_report(setup, "Warning: while kvproxy is stopped, any local user can take its TCP port and receive the "
+                            "password. To use only a Unix socket, remove " CONFIG_FILE
+                            " and repeat this command with --redis.");
+    if (!setup->redis) /* the operator may have stopped the proxy */
+        return 0;
+
+    bool has_socket = strcmp(setup_find_setting(setup, config->text, "unix"), SOCKET_PATH) == 0;
     if ((has_socket && setup_mkdir(setup, SOCKET_DIR, 0755) < 0) || /* the check runs before systemd creates it */
         SETUP_RUN(setup, "kvproxy", "--config", CONFIG_FILE, "--check-config") < 0)
         return -EINVAL;
     if (setup->no_start) {
         setup_report(setup, "Next, run: kvproxy --config " CONFIG_FILE);
-    } else if (start_service(setup, has_changed) < 0) {
+    } else if (start_service(setup, has_changed(config)) < 0) {
         return errmsg_set(&setup->errmsg, -EIO,
                           "%s; see `journalctl -u kvproxy`. If another program has the port, change listen in %s. "
                           "Then repeat this command",
@@ -109,11 +113,8 @@ int setup_start_proxy(struct setup *setup, const struct setup_file *config)
         setup_report(setup, "kvproxy is running");
     }
     setup_report(setup, "Redis clients use %s, with the password in " SETUP_PASSWORD_FILE ".",
-                 has_socket                                  ? "the Unix socket " SOCKET_PATH " and database 1"
-                 : strstr(config->text, "\n" LISTEN_SETTING) ? "redis://:PASSWORD@" ADDRESS "/1"
-                                                             : "the address in " CONFIG_FILE);
-    if (has_private_password(setup) && strstr(config->text, "\nlisten"))
-        setup_report(setup, "Warning: while kvproxy is stopped, any local user can take its TCP port and receive the "
-                            "password. To use only a Unix socket, remove " CONFIG_FILE " and repeat this command.");
+                 has_socket                        ? "the Unix socket " SOCKET_PATH " and database 1"
+                 : setup_list_has(listen, ADDRESS) ? "redis://:PASSWORD@" ADDRESS "/1"
+                                                   : "the address in " CONFIG_FILE);
     return 0;
 }

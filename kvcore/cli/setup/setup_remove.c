@@ -199,7 +199,7 @@ static void report_next_steps(struct setup *setup)
 
 int setup_remove(struct setup *setup)
 {
-    const char *names[MEMBERS_MAX + 1], *entries[MEMBERS_MAX], *working = NULL;
+    const char *names[MEMBERS_MAX + 1], *entries[MEMBERS_MAX] = {0}, *working = NULL;
     int count = 0;
     if (setup_open_directory(setup, false) < 0 || setup_split_servers(setup, setup->operand, names) < 0)
         return -EINVAL;

@@ -11,13 +11,13 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/cli/common/datadir.h"
+#include "kvcore/config/config_text.h"
 
 #include <dirent.h>
 #include <fcntl.h>
 #include <fnmatch.h>
 #include <glob.h>
 #include <linux/magic.h>
-#include <mntent.h>
 #include <stdlib.h>
 #include <sys/vfs.h>
 #include <unistd.h>
@@ -66,122 +66,52 @@ static int remove_config(struct setup *setup, const char *pattern)
     return remove_files(setup, setup_config_path(setup, ""), pattern);
 }
 
-const char *setup_find_mount_type(struct setup *setup, const char *dir)
+/* Returns whether the line has a form that kv setup client writes, whatever options the user has added. */
+static bool has_own_form(struct setup *setup, const struct fstab_line *line)
 {
-    const char *type = "";
-    FILE *table = setmntent("/proc/self/mounts", "re");
-    if (!table) {
-        setup_fail_errno(setup, "read", "/proc/self/mounts");
-        return NULL;
-    }
-    for (const struct mntent *entry; (entry = getmntent(table));)
-        if (strcmp(entry->mnt_dir, dir) == 0)
-            type = setup_format(setup, "%s", entry->mnt_type);
-    endmntent(table);
-    return type;
+    const char *dir = setup->config_dir;
+    return line->is_kvfs && fnmatch("kvs://*", line->source, FNM_PATHNAME) == 0 &&
+           setup_list_has(line->options, setup_format(setup, "password-file=%s/password", dir)) &&
+           setup_list_has(line->options, setup_format(setup, "tls-ca-cert-file=%s/ca.pem", dir));
 }
 
-const struct mntent *setup_parse_fstab_line(const char *line)
+static bool is_own_line(struct setup *setup, const struct fstab_line *line, const char *config)
 {
-    FILE *table = fmemopen((char *)line, strlen(line), "r");
-    CHECK(table);
-    const struct mntent *entry = getmntent(table);
-    fclose(table);
-    return entry;
+    return (line->is_bind || has_own_form(setup, line)) && strstr(config, setup_format_mount_record(setup, line->dir));
 }
 
-/* Returns the mount point if the line has the form that kv setup client writes, whatever options the user has added. */
-static const char *parse_own_line(struct setup *setup, const char *line)
-{
-    const struct mntent *entry = setup_parse_fstab_line(line);
-    bool is_own = entry && strcmp(entry->mnt_type, "kvfs") == 0 &&
-                  fnmatch("kvs://*", entry->mnt_fsname, FNM_PATHNAME) == 0 &&
-                  hasmntopt(entry, setup_format(setup, "password-file=%s", setup_config_path(setup, "password"))) &&
-                  hasmntopt(entry, setup_format(setup, "tls-ca-cert-file=%s", setup_config_path(setup, "ca.pem")));
-    return is_own ? setup_format(setup, "%s", entry->mnt_dir) : NULL;
-}
-
-/* Is not lazy, because a detached mount would keep running without its password file. */
-int setup_unmount(struct setup *setup, const char *dir)
-{
-    const char *type = setup_find_mount_type(setup, dir);
-    if (!type || !*type)
-        return type ? 0 : -EIO;
-    if (strcmp(type, "fuse.kvfs") != 0)
-        return errmsg_set(&setup->errmsg, -EBUSY, "%s has a mount of type %s; unmount it and repeat the command", dir,
-                          type);
-    /* Resolving the path would wait for a store that is down. */
-    if (SETUP_RUN(setup, "umount", "--no-canonicalize", dir) < 0)
-        return errmsg_set(&setup->errmsg, -EBUSY,
-                          "cannot unmount %s; stop the programs that use it, and repeat the command", dir);
-    setup_report(setup, "unmounted %s", dir);
-    return 0;
-}
-
-/* `config` is the text of client.conf. */
+/* `config` is the text of client.conf. A busy mount leaves all lines in place. */
 static int remove_mounts(struct setup *setup, const char *config)
 {
-    const char *rest = setup_read_text(setup, SETUP_FSTAB), *kept = "";
-    bool has_changed = false;
-    if (!rest)
-        return -EINVAL;
-    while (*rest) {
-        const char *line = setup_format(setup, "%.*s", (int)strcspn(rest, "\n") + 1, rest);
-        const char *dir = parse_own_line(setup, line);
-        if (dir && !strstr(config, setup_format_mount_record(setup, dir))) {
+    const char *old_fstab = setup->fstab;
+    for (struct fstab_line line = {0}; setup_next_fstab_line(setup, &line);)
+        if (is_own_line(setup, &line, config) && setup_unmount(setup, line.dir) < 0)
+            return -EBUSY;
+
+    for (struct fstab_line line = {0}; setup_next_fstab_line(setup, &line);) {
+        if (is_own_line(setup, &line, config)) { /* the user may have edited it */
+            setup_report(setup, "removing from " SETUP_FSTAB ": %.*s", (int)strcspn(line.text, "\n"), line.text);
+            if (setup_replace_line(setup, line.text, "") < 0)
+                return -EIO;
+        } else if (has_own_form(setup, &line)) {
             setup_report(setup,
                          "kept the mount at %s, which you or release 0.3.0 added to " SETUP_FSTAB
                          "; to remove it, unmount it, delete its line, and repeat the command",
-                         dir);
-            dir = NULL;
+                         line.dir);
         }
-        if (dir && setup_unmount(setup, dir) < 0)
-            return -EBUSY;
-        if (dir) /* the user may have edited it */
-            setup_report(setup, "removing from " SETUP_FSTAB ": %.*s", (int)strcspn(line, "\n"), line);
-        has_changed |= dir != NULL;
-        kept = dir ? kept : setup_format(setup, "%s%s", kept, line);
-        rest += strlen(line);
     }
-    if (!has_changed)
-        return 0;
-    struct setup_file *file = setup_plan(setup, SETUP_FSTAB, 0644);
-    if (!file)
-        return -EINVAL;
-    file->text = kept;
-    int rc = setup_commit(setup);
-    return rc == 0 && setup_has_systemd() ? SETUP_RUN(setup, "systemctl", "daemon-reload") : rc;
-}
-
-static bool has_fstab_line(struct setup *setup, const char *fstab, const char *dir)
-{
-    for (const char *at = fstab; *(at += strspn(at, "\n")); at = strchrnul(at, '\n')) {
-        const struct mntent *entry = setup_parse_fstab_line(setup_format(setup, "%.*s", (int)strcspn(at, "\n"), at));
-        if (entry && setup_is_same_dir(dir, entry->mnt_dir))
-            return true;
-    }
-    return false;
+    return setup->fstab != old_fstab && setup_has_systemd() ? SETUP_RUN(setup, "systemctl", "daemon-reload") : 0;
 }
 
 /* Follows the records in client.conf, because the user or an interrupted reset may have removed a line of fstab. */
-static int release_mount_points(struct setup *setup, const char *config)
+static void release_mount_points(struct setup *setup, const char *config)
 {
-    const char *fstab = setup_read_text(setup, SETUP_FSTAB);
-    if (!fstab)
-        return -EINVAL;
     for (const char *at = config; (at = strstr(at, SETUP_MOUNT_RECORD));) {
         at += strlen(SETUP_MOUNT_RECORD);
-        const struct mntent *record =
-            setup_parse_fstab_line(setup_format(setup, "%.*s\n", (int)strcspn(at, " \n"), at));
-        if (!record)
-            continue;
-        const char *dir = setup_format(setup, "%s", record->mnt_fsname); /* the first field, unescaped */
-        if (has_fstab_line(setup, fstab, dir))
-            setup_warn_if_immutable(setup, dir);
-        else
-            setup_release_mount_point(setup, dir);
+        struct fstab_line record = {.rest = at}; /* its first field is the mount point */
+        if (setup_next_fstab_line(setup, &record))
+            setup_release_mount_point(setup, record.source);
     }
-    return 0;
 }
 
 static int disable_service(struct setup *setup, const char *name)
@@ -220,10 +150,12 @@ static const char *find_data_dir(struct setup *setup, const char *config)
 static int delete_data(struct setup *setup, const char *dir)
 {
     for (const char *const *name = (const char *const[]){"sentinel", "sentinel.gone", NULL}; *name; name++) {
-        const char *path = setup_format(setup, "%s/%s", dir, *name), *type = setup_find_mount_type(setup, path);
-        if (type && *type)
+        const char *path = setup_format(setup, "%s/%s", dir, *name);
+        struct mountinfo_entry mount;
+        int rc = setup_find_mount(setup, path, &mount);
+        if (*mount.type)
             return errmsg_set(&setup->errmsg, -EBUSY, "%s is a mount point; unmount it and repeat the command", path);
-        if (!type || remove_files(setup, path, SENTINEL_FILES) < 0)
+        if (rc < 0 || remove_files(setup, path, SENTINEL_FILES) < 0)
             return -EIO;
         rmdir(path); /* fails if other files remain */
     }
@@ -253,17 +185,21 @@ static int reset_server(struct setup *setup, const char *config, const char *dat
         return -EIO;
     if (datadir_is_in_use(dir))
         return errmsg_set(&setup->errmsg, -EBUSY, "a node still uses %s; stop it and repeat the command", dir);
+    if (*data_dir && setup_delete_bucket(setup, config, data_dir, access(OLD_DATA_DIR, F_OK) == 0) < 0)
+        return -EIO;
     if (*data_dir && delete_data(setup, data_dir) < 0)
         return -EIO;
     bool has_data = !*dir || access(setup_format(setup, "%s/node.conf", dir), F_OK) == 0 || errno != ENOENT;
     if ((has_data ? save_data_ca(setup) : remove_config(setup, "data-ca.pem")) < 0 ||
-        remove_config(setup, "@(node.pem|revision)") < 0)
+        remove_config(setup, "@(node.pem|s3-credentials|s3-ca.pem|revision)") < 0)
         return -EIO;
     if (has_data) {
         setup_report(setup, "kept the node's data, and %s; `kv setup reset%s --delete-data` removes both", path,
                      setup->server_only ? " --server" : "");
         return 0;
     }
+    if (setup_remove_drop_in(setup) < 0)
+        return -EIO;
     struct stat file;
     if (lstat(path, &file) < 0 || !S_ISREG(file.st_mode) || rename(setup_format(setup, "%s.orig", path), path) < 0)
         return remove_config(setup, "kvcored.conf");
@@ -294,7 +230,8 @@ static int remove_credentials(struct setup *setup, bool has_own_server)
         const char *text = setup_read_text(setup, *path);
         if (!text)
             return -EINVAL;
-        if (uses_credentials(setup, text)) {
+        bool is_fstab = path == paths;
+        if (uses_credentials(setup, is_fstab ? text : setup_take(setup, config_text_list(text)))) {
             setup_report(setup, "kept the password, the CA and client.conf in %s, because %s uses them",
                          setup->config_dir, *path);
             return 0;
@@ -353,6 +290,9 @@ static int reset_host(struct setup *setup)
             "this command resets the host, so run it as root or with sudo; --dir removes a setup directory instead");
     if (access(setup->config_dir, F_OK) == 0 && setup_lock(setup, setup->config_dir) < 0)
         return -EBUSY;
+
+    /* An unreadable configuration or an unusable --delete-data fails here, before a mount or a service is stopped. A
+     * later step can still fail, for example while a node uses the data directory. */
     const char *client = read_own_config(setup, "client.conf"), *proxy = read_own_config(setup, "kvproxy.conf");
     const char *server = read_own_config(setup, "kvcored.conf");
     const char *data_dir = server && *server && setup->delete_data ? find_data_dir(setup, server) : "";
@@ -361,16 +301,20 @@ static int reset_host(struct setup *setup)
         return -EINVAL;
     if (!*client && !*proxy && !*server)
         setup_report(setup, "%s has no configuration from kv setup.", setup->config_dir);
+
     bool resets_client = *client && !setup->server_only;
-    if (resets_client && remove_mounts(setup, client) < 0)
+    if (resets_client && (setup_read_fstab(setup) < 0 || remove_mounts(setup, client) < 0))
         return -EIO;
-    if (resets_client && release_mount_points(setup, client) < 0)
-        return -EIO;
+    if (resets_client)
+        release_mount_points(setup, client);
     if (*proxy && !setup->server_only &&
         (disable_service(setup, "kvproxy") < 0 || remove_config(setup, "kvproxy.conf") < 0))
         return -EIO;
+
+    /* The credentials go last, because the mounts, the proxy and the server use them. */
     if ((*server && reset_server(setup, server, data_dir) < 0) || (*client && remove_credentials(setup, *server) < 0))
         return -EIO;
+
     if (setup->name && rmdir(setup->config_dir) == 0)
         setup_report(setup, "removed %s", setup->config_dir);
     if (!setup->server_only && !(setup->name && *client))

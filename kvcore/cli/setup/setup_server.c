@@ -6,19 +6,18 @@
 #include "kvcore/cli/setup/setup_internal.h"
 
 #include "kvcore/cli/common/rows.h"
+#include "kvcore/config/config_text.h"
 #include "kvcore/status/row.h"
 #include "kvcore/tls/authority.h"
 
-#include <fnmatch.h>
 #include <netdb.h>
 #include <unistd.h>
 
 #define CONFIG_FILE   SETUP_CONFIG_DIR "/kvcored.conf"
 #define IDENTITY_FILE SETUP_IDENTITY_FILE
 #define DATA_DIR      SETUP_DATA_DIR
-#define DIR_SETTING   "dir = \"" DATA_DIR "\"\n"
-/* The active lines of scripts/kvcored.conf. Its comments differ between releases. */
-#define DEFAULT_SETTINGS "listen = {\"127.0.0.1:7400\"}\n" DIR_SETTING
+/* The settings of scripts/kvcored.conf, as config_text_list returns them. Its comments differ between releases. */
+#define DEFAULT_SETTINGS "listen=127.0.0.1:7400\ndir=" DATA_DIR "\n"
 
 static bool is_local(const char *host)
 {
@@ -52,24 +51,12 @@ static int check_host(struct setup *setup, const char *host)
     return 0;
 }
 
-static bool is_default_config(struct setup *setup, const char *text)
-{
-    const char *settings = "";
-    while (*text && strlen(settings) < sizeof DEFAULT_SETTINGS) {
-        size_t len = strcspn(text, "\n");
-        if (len && *text != '#')
-            settings = setup_format(setup, "%s%.*s\n", settings, (int)len, text);
-        text += len + (text[len] != '\0');
-    }
-    return strcmp(settings, DEFAULT_SETTINGS) == 0;
-}
-
 static const char *format_settings(struct setup *setup, const char *members, int port)
 {
     const char *cache = setup->bundle.cache;
     return setup_format(setup,
                         "# kvcored.conf(5) explains the settings.\n"
-                        "%slisten = {\"0.0.0.0:%d\"%s}\n" DIR_SETTING SETUP_ACCESS_SETTINGS
+                        "%slisten = {\"0.0.0.0:%d\"%s}\ndir = \"" DATA_DIR "\"\n" SETUP_ACCESS_SETTINGS
                         "tls-cert-file = \"" IDENTITY_FILE "\"\n"
                         "tls-auth-clients = optional\n%s",
                         *members ? setup_format(setup, "members = \"%s\"\n", members) : "", port,
@@ -132,7 +119,7 @@ static bool is_growing(struct setup *setup)
         return false; /* `kv setup add` appends to the list, so the single server is its first entry */
     if (!config || !strstr(config, SETUP_CONFIG_HEADER))
         return false;
-    return fnmatch("*\n*( )members*", config, FNM_EXTMATCH) != 0;
+    return !*setup_find_setting(setup, config, "members");
 }
 
 /* Returns the value of `members`, or "" for a single server. */
@@ -145,13 +132,13 @@ static const char *choose_members(struct setup *setup)
     return setup->bundle.servers;
 }
 
-static int plan_config(struct setup *setup, int port, bool *ret_is_new)
+static int plan_config(struct setup *setup, int port, bool *ret_is_new, struct bucket_plan *ret_bucket)
 {
     const char *shard = setup->bundle.shards, *members = choose_members(setup);
     struct setup_file *file = setup_plan(setup, CONFIG_FILE, 0644);
     if (!file)
         return -EINVAL;
-    *ret_is_new = !file->text || is_default_config(setup, file->text);
+    *ret_is_new = !file->text || strcmp(setup_take(setup, config_text_list(file->text)), DEFAULT_SETTINGS) == 0;
     /* A member whose configuration was lost, or reset by a package upgrade, has the keys of this store. */
     bool is_member = *members && access(IDENTITY_FILE, F_OK) == 0 && access(DATA_DIR "/shard.conf", F_OK) == 0;
     if (*ret_is_new && !is_member && (*members || setup->bundle.cache) && check_default_store_is_empty(setup) < 0)
@@ -167,9 +154,9 @@ static int plan_config(struct setup *setup, int port, bool *ret_is_new)
         file->text = NULL;
     }
     int rc = setup_plan_config(setup, file, format_settings(setup, members, port), "members", members);
-    if (rc == 0 && shard && !strstr(file->text, "\nfirst-shard"))
+    if (rc == 0 && shard && !*setup_find_setting(setup, file->text, "first-shard"))
         file->text = setup_append_line(setup, file->text, "first-shard = no\n");
-    return rc;
+    return rc < 0 ? rc : setup_plan_bucket(setup, file, ret_bucket);
 }
 
 static int plan_identity(struct setup *setup)
@@ -253,14 +240,27 @@ static bool needs_new_members(struct setup *setup, const char *node)
     return !is_same_list(setup, running, list);
 }
 
+/* Only a restart extends the sandbox, and an earlier command may have stopped after it had written the drop-in. */
+static bool needs_new_bucket(struct setup *setup, const char *node)
+{
+    const struct kv_reply *reply;
+    const char *config = setup_read_text(setup, CONFIG_FILE);
+    const char *bucket = config ? setup_find_setting(setup, config, "bucket") : "";
+    if (!*bucket || setup_is_s3(bucket))
+        return false;
+    if (setup_call(setup, node, &(struct kv_request){.op = KV_OP_INFO}, false, &reply) < 0)
+        return false;
+    return !kv_reply_field(reply, "bucket.location");
+}
+
 /* A node that already accepts the credentials is only reloaded, so that a renewal causes no failover. */
 static int start_service(struct setup *setup, int port, bool has_new_config)
 {
     const struct kv_request request = {.op = KV_OP_READY};
     const struct kv_reply *reply;
     const char *node = setup_format(setup, "kvs://127.0.0.1:%d", port);
-    bool reloads =
-        !has_new_config && setup_call(setup, node, &request, false, &reply) == 0 && !needs_new_members(setup, node);
+    bool reloads = !has_new_config && setup_call(setup, node, &request, false, &reply) == 0 &&
+                   !needs_new_members(setup, node) && !needs_new_bucket(setup, node);
     if (SETUP_RUN(setup, "systemctl", "daemon-reload") < 0 ||
         SETUP_RUN(setup, "systemctl", "--quiet", "enable", "kvcored") < 0 ||
         SETUP_RUN(setup, "systemctl", reloads ? "reload" : "restart", "kvcored") < 0 ||
@@ -290,7 +290,7 @@ static int grow_store(struct setup *setup, int port)
         return -EINVAL;
     if (!file->text)
         return setup_fail_errno(setup, "read", CONFIG_FILE);
-    file->text = setup_append_line(setup, file->text, setup_format(setup, "members = \"%s\"\n", servers));
+    file->text = setup_take(setup, config_text_set(file->text, "members", servers));
     if (setup_commit(setup) < 0)
         return -EINVAL;
     if (!setup->no_start)
@@ -302,18 +302,26 @@ static int grow_store(struct setup *setup, int port)
 int setup_install_server(struct setup *setup)
 {
     bool has_new_config = false;
+    struct bucket_plan bucket = {0};
+    struct bucket_backup backup;
     if (setup_receive_bundle(setup, true) < 0)
         return -EINVAL;
     struct address address = setup_parse_server(setup->bundle.server);
     if (check_host(setup, address.host) < 0 || check_kept_data(setup) < 0 || !setup_plan_credentials(setup) ||
-        plan_identity(setup) < 0 || plan_config(setup, address.port, &has_new_config) < 0 ||
-        check_temporary_settings(setup, address.port) < 0 || setup_commit_credentials(setup) < 0 ||
-        SETUP_RUN(setup, "kvcored", "--config", CONFIG_FILE, "--check-config") < 0)
+        plan_identity(setup) < 0 || plan_config(setup, address.port, &has_new_config, &bucket) < 0 ||
+        check_temporary_settings(setup, address.port) < 0 || setup_back_up_bucket(setup, address.port, &backup) < 0 ||
+        setup_commit_credentials(setup) < 0 || setup_install_bucket(setup, &bucket) < 0)
         return -EINVAL;
+    if (SETUP_RUN(setup, "kvcored", "--config", CONFIG_FILE, "--check-config") < 0)
+        return setup_restore_bucket(setup, &backup);
+
     if (unlink(SETUP_DATA_CA_FILE) < 0 && errno != ENOENT)
         return setup_fail_errno(setup, "remove", SETUP_DATA_CA_FILE);
-    if (!setup->no_start && start_service(setup, address.port, has_new_config) < 0)
-        return -EIO;
+    if (!setup->no_start && start_service(setup, address.port, has_new_config || bucket.is_changed) < 0)
+        return setup_restore_bucket(setup, &backup);
+    if (setup_verify_bucket(setup, &backup) < 0)
+        return setup_restore_bucket(setup, &backup);
+
     if (is_growing(setup))
         return grow_store(setup, address.port);
     if (setup->no_start)

@@ -5,14 +5,11 @@
  */
 #include "kvcore/cli/setup/setup_internal.h"
 
-#include "kvcore/base/check.h"
 #include "kvcore/status/row.h"
 #include "kvcore/tls/authority.h"
 
 #include <fcntl.h>
-#include <spawn.h>
 #include <sys/mman.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 /* A shell's startup files may print text, so this line precedes an output that is parsed. */
@@ -24,23 +21,6 @@ static const char *skip_startup_text(const char *text)
     return marker ? marker + strlen(OUTPUT_MARKER "\n") : text;
 }
 
-static int spawn_ssh(struct setup *setup, const char *const *argv, int input, int output)
-{
-    posix_spawn_file_actions_t actions;
-    pid_t pid;
-    int status;
-    CHECK(posix_spawn_file_actions_init(&actions) == 0);
-    CHECK(posix_spawn_file_actions_adddup2(&actions, input, STDIN_FILENO) == 0);
-    CHECK(posix_spawn_file_actions_adddup2(&actions, output, STDOUT_FILENO) == 0);
-    int error = posix_spawnp(&pid, argv[0], &actions, NULL, (char *const *)argv, environ);
-    posix_spawn_file_actions_destroy(&actions);
-    if (error)
-        return errmsg_set(&setup->errmsg, -error, "cannot run ssh: %s", strerror(error));
-    if (TEMP_FAILURE_RETRY(waitpid(pid, &status, 0)) < 0)
-        return setup_fail_errno(setup, "wait for", "ssh");
-    return WIFEXITED(status) ? WEXITSTATUS(status) : errmsg_set(&setup->errmsg, -EINTR, "ssh was killed");
-}
-
 int setup_run_on(struct setup *setup, const char *entry, const char *command, const char *input_path,
                  const char **ret_output)
 {
@@ -49,24 +29,25 @@ int setup_run_on(struct setup *setup, const char *entry, const char *command, co
     const char *as_root = setup_format(setup, "%s%s", sudo, command);
     const char *argv[] = {"ssh", "-oConnectTimeout=10", setup_format(setup, "%s@%s", setup->ssh_user, host),
                           ret_output ? setup_format(setup, "echo " OUTPUT_MARKER "; %s", as_root) : as_root, NULL};
+
     const char *path = input_path ? input_path : "/dev/null";
     int input = open(path, O_RDONLY | O_CLOEXEC);
     if (input < 0)
         return setup_fail_errno(setup, "read", path);
     int output = memfd_create("ssh", MFD_CLOEXEC);
-    int status = output < 0 ? setup_fail_errno(setup, "run", "ssh") : spawn_ssh(setup, argv, input, output);
+    int status = output < 0 ? setup_fail_errno(setup, "run", "ssh") : setup_spawn(setup, argv, input, output);
     close(input);
     if (status >= 0 && lseek(output, 0, SEEK_SET) == 0 && setup_read(setup, output, "the output of ssh", &text) < 0)
         status = -EIO;
     if (output >= 0)
         close(output);
+
+    /* A login script may print text before the marker, which is not the command's output. */
     if (ret_output)
         *ret_output = skip_startup_text(text);
-    for (; !ret_output && *text; text += *text == '\n') {
-        int len = (int)strcspn(text, "\n");
-        setup_report(setup, "%s: %.*s", host, len, text);
-        text += len;
-    }
+    while (!ret_output && *text)
+        setup_report(setup, "%s: %s", host, setup_next_line(setup, &text));
+
     if (status == SETUP_SSH_FAILED)
         errmsg_set(&setup->errmsg, -EIO, "ssh cannot reach %s", argv[2]);
     else if (status > 0)
@@ -87,10 +68,8 @@ int setup_fetch(struct setup *setup, const char *entry, const char *name, const 
 
 const char *setup_node_kv(struct setup *setup, const char *entry, const char *arguments)
 {
-    return setup_format(setup,
-                        "kv -s kvs://127.0.0.1:%d --password-file " SETUP_PASSWORD_FILE
-                        " --tls-ca-cert-file " SETUP_CA_FILE " %s",
-                        setup_parse_server(entry).port, arguments);
+    int port = setup_parse_server(entry).port;
+    return setup_format(setup, "kv -s kvs://127.0.0.1:%d " SETUP_LOGIN_OPTIONS " %s", port, arguments);
 }
 
 static bool has_expired(struct setup *setup, const char *entry)

@@ -80,6 +80,21 @@ static const struct table_column limit_columns[] = {
     {"FULL", "used_ratio", CELL_RATIO, 2},         {"EVICT/S", "evictions_per_s", CELL_COUNT, 0},
     {"REJECT/S", "rejected_per_s", CELL_COUNT, 1}, {0},
 };
+static const struct table_column bucket_columns[] = {
+    {"BUCKET", "location", CELL_TEXT, 2},
+    {"NODE", "node", CELL_TEXT, 5},
+    {"STATE", "state", CELL_STATE, 0},
+    {"SIZE", "size_bytes", CELL_BYTES, 0},
+    {"MAX-SIZE", "max_size_bytes", CELL_BYTES, 0},
+    {"FULL", "used_ratio", CELL_RATIO, 3},
+    {"GET/S", "gets_per_s", CELL_COUNT, 4},
+    {"GET-P99", "get_p99_us", CELL_US, 0},
+    {"PUT/S", "puts_per_s", CELL_COUNT, 4},
+    {"PUT-P99", "put_p99_us", CELL_US, 1},
+    {"ERRORS", "errors", CELL_COUNT, 0},
+    {"LOST", "lost", CELL_COUNT, 1},
+    {0},
+};
 static const struct table_column event_columns[] = {
     {"TIME", "time_ms", CELL_CLOCK, 0},
     {"SHARD", "shard", CELL_TEXT, 1},
@@ -183,6 +198,29 @@ static void add_header(struct frame *frame, const json_t *status)
     end_line(frame);
 }
 
+static void add_release_list(struct frame *frame, const char *label, const json_t *releases)
+{
+    for (size_t i = 0; i < json_array_size(releases); i++) {
+        const char *release = json_string_value(json_array_get(releases, i));
+        add_text(frame, STYLE_PLAIN, i ? ", " : label);
+        add_text(frame, STYLE_PLAIN, release[0] ? release : "0.5.0 or older");
+    }
+}
+
+/* Mixed releases are normal during an upgrade, so this is not a finding. */
+static void add_mixed_releases(struct frame *frame, const json_t *releases)
+{
+    const json_t *servers = json_object_get(releases, "servers"), *mounts = json_object_get(releases, "mounts");
+    bool mounts_differ = json_array_size(mounts) > 0 && !json_equal(servers, mounts);
+    if (json_array_size(servers) <= 1 && !mounts_differ)
+        return;
+
+    add_text(frame, STYLE_BOLD, "mixed releases");
+    add_release_list(frame, "  servers ", servers);
+    add_release_list(frame, "  mounts ", mounts);
+    end_line(frame);
+}
+
 /* --- findings --- */
 
 /* Adds a text after the label, and continues it on further lines of a terminal. */
@@ -214,8 +252,7 @@ static void add_finding(struct frame *frame, const json_t *finding, bool with_re
         snprintf(label.text, sizeof label.text, "%.0fs ago", row_number(finding, "age_ms") / 1000);
     }
     add_text(frame, label.style, label.text);
-    CHECK(buf_printf(&text, "%s%s%s%s", row_text(finding, "cause")[0] ? "  " : "", row_text(finding, "text"),
-                     remedy[0] ? " " : "", remedy) == 0);
+    CHECK(buf_printf(&text, "%s%s%s", row_text(finding, "text"), remedy[0] ? " " : "", remedy) == 0);
     add_wrapped(frame, buf_bytes(&text));
     buf_close(&text);
 }
@@ -238,20 +275,9 @@ static json_t *list_findings(const json_t *status)
     return rows;
 }
 
-static void add_consequences(struct frame *frame, const json_t *status, const json_t *cause)
-{
-    const json_t *finding;
-    for (size_t i = 0; (finding = json_array_get(json_object_get(status, "findings"), i)); i++) {
-        if (row_text(finding, "cause")[0] && row_is(finding, "cause", row_text(cause, "kind"))) {
-            add_text(frame, STYLE_PLAIN, "  ");
-            add_finding(frame, finding, true);
-        }
-    }
-}
-
 /* Shows the first finding in full, then as many causes as fit, and then their remedies. Precautions get less
  * room, because they are about the setup and stay for long. */
-static void add_findings(struct frame *frame, const json_t *status, const json_t *findings)
+static void add_findings(struct frame *frame, const json_t *findings)
 {
     int space = frame->lines_max - frame->lines, room = space * FINDINGS_PERCENT / 100, used = 1; /* for "and N more" */
     size_t count = json_array_size(findings), shown = 0, remedies = 1;
@@ -270,11 +296,8 @@ static void add_findings(struct frame *frame, const json_t *status, const json_t
     }
     if (count)
         end_line(frame);
-    for (size_t i = 0; i < shown; i++) {
+    for (size_t i = 0; i < shown; i++)
         add_finding(frame, json_array_get(findings, i), i < remedies);
-        if (!frame->size.height)
-            add_consequences(frame, status, json_array_get(findings, i));
-    }
     snprintf(more, sizeof more, "and %zu more; `kv top -n 1 | less` shows all", count - shown);
     if (shown < count)
         add_wrapped(frame, bytes_of(more));
@@ -381,6 +404,7 @@ static void add_lists(struct frame *frame, const json_t *status)
     const struct table none = {0};
     json_t *mounts = list_mounts(status);
     struct band bands[] = {
+        band_of(table_of(status, "buckets", bucket_columns), none),
         band_of(table_of(status, "clients", client_columns), table_of(status, "prefixes", prefix_columns)),
         band_of(table_of(status, "operations", operation_columns),
                 (struct table){.columns = mount_columns, .rows = mounts}),
@@ -407,7 +431,8 @@ void frame_render(const json_t *status, struct frame_size size, bool has_color, 
     json_t *members = list_members(status), *findings = list_findings(status);
     struct band band = band_of((struct table){.columns = member_columns, .rows = members}, (struct table){0});
     add_header(&frame, status);
-    add_findings(&frame, status, findings);
+    add_mixed_releases(&frame, json_object_get(status, "releases"));
+    add_findings(&frame, findings);
     add_members(&frame, &band, (frame.lines_max - frame.lines) * MEMBERS_PERCENT / 100);
     add_lists(&frame, status);
     json_decref(members);

@@ -71,7 +71,7 @@ static struct link_session decode_session(const struct kv_reply *raw)
         {"statfs_id", PEER_STATFS_ID},   {"closes", PEER_CLOSES},
         {"watched", PEER_WATCHED},       {"keep_limits", PEER_LIMITS},
         {"turns", PEER_TURNS},           {"parts", PEER_PARTS},
-        {"wal_index", PEER_WAL_INDEX},
+        {"wal_index", PEER_WAL_INDEX},   {"streams", PEER_STREAMS},
     };
     struct link_session session = {.key = kv_reply_number(raw, "session"),
                                    .id = kv_reply_number(raw, "session_id"),
@@ -86,6 +86,13 @@ static struct link_session decode_session(const struct kv_reply *raw)
                                    .restarted = number_of(raw, "restarted", 1)};
     for (size_t i = 0; i < sizeof capabilities / sizeof *capabilities; i++)
         session.capabilities |= number_of(raw, capabilities[i].field, 1) ? capabilities[i].bit : 0;
+
+    /* The reply has no field for this capability. */
+    char version[32];
+    struct bytes text = kv_reply_text(raw, "version");
+    snprintf(version, sizeof version, "%.*s", (int)text.len, text.data);
+    if (strverscmp(version, "0.6.0") >= 0)
+        session.capabilities |= PEER_RELEASE;
     return session;
 }
 

@@ -46,6 +46,8 @@ enum {
     PEER_TURNS = 1 << 18,      /* KV_OPT_TURN */
     PEER_PARTS = 1 << 19,      /* the operation `part` */
     PEER_WAL_INDEX = 1 << 20,  /* KV_OPT_SHARES_INDEX */
+    PEER_RELEASE = 1 << 21,    /* `supports "release=..."`; an older node rejects that at max-connections */
+    PEER_STREAMS = 1 << 22,    /* the operation `stream` exists, and is useful because the node has a bucket */
 };
 
 struct link_session {

@@ -144,6 +144,7 @@ static enum merge_rule rule_of(const char *name)
                  {"keyspace.", SUM},
                  {"databases.", SUM},
                  {"limits.", SUM},
+                 {"bucket.", SUM},
                  {"stats.", SUM},
                  {"sessions.", SUM},
                  {"locks.", SUM},

@@ -1,5 +1,7 @@
 #include "kvcore/client/route/route_request.h"
 
+#include "kvcore/rpc/request_strings.h"
+
 const struct kv_ref *route_inode(const struct kv_request *request)
 {
     const char *args = kv_op_info(request->op)->args;
@@ -31,20 +33,9 @@ int ref_slot(const struct spread_table *spreads, const struct kv_ref *ref)
     return (int)(ref->kind == KV_REF_ID ? spread_key_slot(spreads, dir->key) : spread_name_slot(dir, ref->name));
 }
 
-static void copy_bytes(char **at, struct bytes *bytes)
-{
-    if (!bytes->len) {
-        bytes->data = bytes->data ? "" : NULL;
-        return;
-    }
-    bytes->data = memcpy(*at, bytes->data, bytes->len);
-    *at += bytes->len;
-}
-
 size_t route_request_bytes(const struct kv_request *request)
 {
-    size_t bytes = request->inode.name.len + request->target.name.len + request->value.len + request->name.len +
-                   request->after.len + request->groups.len + request->host.len + request->durability.len;
+    size_t bytes = kv_request_string_bytes(request);
     for (size_t i = 0; i < request->inode_count; i++)
         bytes += request->inodes[i].name.len + (request->values ? request->values[i].len : 0);
     return bytes;
@@ -52,15 +43,12 @@ size_t route_request_bytes(const struct kv_request *request)
 
 void route_request_copy(struct kv_request *request, struct kv_ref *refs, struct bytes *values, char *at)
 {
-    struct bytes *fields[] = {&request->inode.name, &request->target.name, &request->value, &request->name,
-                              &request->after,      &request->groups,      &request->host,  &request->durability};
-    for (size_t i = 0; i < sizeof fields / sizeof *fields; i++)
-        copy_bytes(&at, fields[i]);
+    kv_request_copy_strings(request, &at);
     for (size_t i = 0; i < request->inode_count; i++) {
         refs[i] = request->inodes[i];
         values[i] = request->values ? request->values[i] : (struct bytes){0};
-        copy_bytes(&at, &refs[i].name);
-        copy_bytes(&at, &values[i]);
+        kv_request_copy_string(&refs[i].name, &at);
+        kv_request_copy_string(&values[i], &at);
     }
     request->command = NULL;
     request->inodes = request->inode_count ? refs : NULL;

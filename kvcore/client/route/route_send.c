@@ -28,6 +28,11 @@ void route_mark_sent(struct route *route, struct router_shard *shard)
 
 static void submit(struct route *route, struct router_shard *shard, const struct kv_request *request)
 {
+    const struct route *root = route;
+    while (root->parent)
+        root = root->parent;
+    route->shard_call.stream = root->call ? root->call->stream : 0;
+
     route_mark_sent(route, shard);
     const struct kv_reply *reply =
         backend_submit(shard ? shard->backend : route->router->watch_backend, request, &route->shard_call);

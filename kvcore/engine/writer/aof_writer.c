@@ -261,7 +261,9 @@ static void on_written_back(uv_work_t *work, int status)
 static enum backpressure current_backpressure(const struct aof_writer *writer)
 {
     enum backpressure pressure = flow_control_backpressure(&writer->flow, aof_unsynced_bytes(writer->aof));
-    return MAX(pressure, MAX(writer->pressures[PRESSURE_FROM_SNAPSHOT], writer->pressures[PRESSURE_FROM_REPLICA]));
+    for (int source = 0; source < PRESSURE_SOURCES; source++)
+        pressure = MAX(pressure, writer->pressures[source]);
+    return pressure;
 }
 
 static enum flow_action next_action(struct aof_writer *writer)

@@ -102,6 +102,8 @@ void dumps_limit_memory(struct dumps *dumps)
 
 static int open_dump(struct dumps *dumps, uint64_t ticket)
 {
+    if (dumps->store->state.tree->cold.objects.count)
+        return -ENOTSUP;
     if (dumps->count == DUMPS_MAX)
         return -EBUSY;
     struct dump *dump = calloc(1, sizeof *dump);
@@ -155,6 +157,8 @@ static int start_walk(struct store *store, struct dump *dump)
         return 0;
     if (dump->pause_end_ms && is_transferring(store)) /* the target of a migration has yet to read the new map */
         return -EAGAIN;
+    if (store->state.tree->cold.objects.count) /* the first upload may have followed `open` */
+        return -ENOTSUP;
     dump->is_started = true;
     dump->mem.parent = &store->state.tree->mem;
     dump->walk.omits_unlinked = true; /* a file from `tmpfile` is private to its creator */
@@ -256,6 +260,8 @@ static const char *describe_error(int error)
         return "the snapshot was lost in a failover, a restart, a disconnection or a timeout";
     case -ENOMEM:
         return "the store is modified faster than the snapshot is read";
+    case -ENOTSUP:
+        return "a snapshot lacks the files that are in the bucket";
     case -EINVAL:
         return "the step is open, pause, start, resume, read or close";
     default:

@@ -1,5 +1,6 @@
 // One function for each section of the page, named after the section's id. Each takes the status, which
-// docs/dev/status.md describes, and returns the content, or null if the section does not apply to this store.
+// docs/reference/status-json.md describes, and returns the content, or null if the section does not apply to this
+// store.
 
 import {html, svg, untrusted} from "./dom.js";
 import * as format from "./format.js";
@@ -10,6 +11,7 @@ import {
 const SLOTS = 16384;
 const SHARD_COLOURS = 6;
 const SHARD_LEVELS = {ok: "ok", degraded: "warning", "failing-over": "danger", down: "danger"};
+const BUCKET_LEVELS = {ok: "ok", full: "danger", failing: "danger"};
 const LEVEL_NAMES = {ok: "OK", warning: "Warning", danger: "Critical"};
 const EVENT_LEVELS = {
     loss: "danger", down: "danger", quorum: "danger", waits: "danger", trouble: "danger",
@@ -82,8 +84,8 @@ function describeStore(status) {
     ].filter(Boolean).join(" \u00b7 ");
 }
 
-function listConsequences(status, {kind}) {
-    const all = status.findings.filter(finding => finding.cause === kind);
+function listConsequences(status, {kind, subject}) {
+    const all = status.findings.filter(finding => finding.cause === kind && (finding.cause_subject ?? "") === subject);
     return all.length > 0 && html("div", {class: "consequences"},
         toggle(kind, "Show consequences", "Hide consequences"),
         expanded.has(kind) && all.map(finding => html("p", {class: "note"},
@@ -195,6 +197,26 @@ export function shards(status) {
             status.proxies?.length > 0 && memberGroup("Proxies", status.proxies)),
         button,
     ];
+}
+
+export function buckets({buckets = []}) {
+    if (buckets.length === 0)
+        return null;
+    const requests = (rate, p99) =>
+        [format.rate(rate), html("div", {class: "note"}, `p99 ${format.microseconds(p99)}`)];
+    const locations = new Set(buckets.map(row => row.location).filter(Boolean));
+    // Only the primary moves files, so a replica has no sizes and no requests.
+    const ofPrimary = cell => row => format.isKnown(row.size_bytes) ? cell(row) : format.UNKNOWN;
+    return [heading("Bucket", mono([...locations].join(", "))), table("buckets", [
+        ["Node", "name", row => mono(row.node)],
+        ["Health", "", row => badge(BUCKET_LEVELS[row.state] ?? "neutral", row.state)],
+        ["Size with memory", "number", ofPrimary(row =>
+            [format.bytes(row.size_bytes), note(` of ${format.bytes(row.max_size_bytes)}`), meter(row.used_ratio)])],
+        ["Fetches", "number", ofPrimary(row => requests(row.gets_per_s, row.get_p99_us))],
+        ["Uploads", "number", ofPrimary(row => requests(row.puts_per_s, row.put_p99_us))],
+        ["Errors", "number", row => format.exact(row.errors)],
+        ["Lost objects", "number", row => format.exact(row.lost)],
+    ], buckets)];
 }
 
 export function slots(status) {

@@ -17,7 +17,15 @@ static int rewrite_unsynced(struct disk_file *file, uint64_t first_index, uint64
                             const struct log_offset *synced)
 {
     enum { STEP_BYTES = 1 << 20 };
-    uint64_t at = first_index < synced->segment ? size : first_index == synced->segment ? synced->offset : 0;
+
+    /* The sync markers prove that the log is on disk up to `synced`, which may be in another segment. */
+    uint64_t at = 0;
+    if (first_index < synced->segment)
+        at = size;
+    else if (first_index == synced->segment)
+        at = synced->offset;
+
+    /* Writing the same bytes makes their pages dirty again. */
     struct buf bytes = {0};
     int rc = at < size ? buf_reserve(&bytes, STEP_BYTES) : 0;
     while (rc == 0 && at < size) {
@@ -29,6 +37,7 @@ static int rewrite_unsynced(struct disk_file *file, uint64_t first_index, uint64
         at += got > 0 ? (uint64_t)got : 0;
     }
     buf_close(&bytes);
+
     return rc < 0 ? rc : disk_sync(file);
 }
 
@@ -111,22 +120,27 @@ static int reopen_segment(struct aof *aof, uint64_t first_index, const struct ao
  * the next rotation. */
 static int open_current(struct aof *aof, uint64_t first_index, const struct aof_end *end)
 {
+    bool continues_segment = end->segment != NULL;
+
+    /* The log keeps its salt, so that recovery still finds it if the newest header is lost (salt.h). */
     uint64_t inherited = 0;
-    int rc = salt_find(aof->disk, end->segment ? first_index : end->index, &inherited);
-    aof->salt = inherited;
-    if (rc == 0 && !inherited)
-        aof->salt = random_nonzero();
-    if (rc == 0 && end->segment)
-        rc = reopen_segment(aof, first_index, end);
+    int rc = salt_find(aof->disk, continues_segment ? first_index : end->index, &inherited);
     if (rc < 0)
         return rc;
-    if (end->segment)
-        aof->current->salt = inherited;
-    if (end->segment && inherited)
-        return 0;
+    aof->salt = inherited ? inherited : random_nonzero();
+
+    if (continues_segment) {
+        rc = reopen_segment(aof, first_index, end);
+        if (rc < 0)
+            return rc;
+        aof->current->salt = inherited; /* its markers must match its header, which has no salt in version 1 */
+        if (inherited)
+            return 0;
+    }
+
     rc = aof_begin_segment(aof, end->index, false);
     if (rc < 0)
-        return end->segment ? 0 : rc;
+        return continues_segment ? 0 : rc;
     return disk_sync(aof->current->file);
 }
 

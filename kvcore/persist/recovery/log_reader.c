@@ -84,14 +84,18 @@ static bool can_follow(struct log_end position, struct log_end last)
     return position.index == last.index + 1 || (position.index > last.index && position.epoch > last.epoch);
 }
 
+/* Examines the frame at batch->at. Consumes it only if it is a sync marker, or the complete next record. */
 static enum scan_result scan_frame(struct log_reader *reader, struct read_batch *batch, uint64_t until)
 {
     char *frame = batch->bytes + batch->at;
     size_t left = batch->len - batch->at, length;
     struct log_end position;
+
     batch->needed = FRAME_HEADER_BYTES;
     if (left >= FRAME_HEADER_BYTES && frame[8] == FRAME_MARKER)
         return skip_marker(batch);
+
+    /* Only the header is decoded. The replica verifies the checksum. */
     int rc = record_peek(bytes_make(frame, left), &position, &length);
     if (rc == -ENODATA)
         return FOUND_PARTIAL;
@@ -99,6 +103,8 @@ static enum scan_result scan_frame(struct log_reader *reader, struct read_batch 
         return FOUND_NOTHING;
     if (position.index > until)
         return FOUND_LATER;
+
+    /* This precedes the test for a partial frame, so that a large record is never read into memory as a whole. */
     if (reader->whole_bytes_max && length > reader->whole_bytes_max) {
         reader->large = position;
         reader->large_bytes = length;
@@ -107,6 +113,8 @@ static enum scan_result scan_frame(struct log_reader *reader, struct read_batch 
     batch->needed = length;
     if (left < length)
         return FOUND_PARTIAL;
+
+    /* Close the gap that skipped markers have left. */
     if (batch->kept < batch->at)
         memmove(batch->bytes + batch->kept, frame, length);
     batch->kept += length;
@@ -170,29 +178,44 @@ static int64_t next_read_bytes(const struct log_reader *reader, size_t needed, s
 
 int log_reader_read(struct log_reader *reader, uint64_t until, size_t max_bytes, struct buf *out, uint64_t *ret_index)
 {
-    size_t start = out->len, needed = 0;
-    bool is_next = false; /* the segment has just been opened */
+    const size_t start = out->len;
+    size_t needed = 0;           /* the length of a frame that the last batch has only in part */
+    bool is_new_segment = false; /* this call has opened the segment, and has read no record from it */
     int rc = 0;
-    while (rc >= 0 && reader->end.index < until && (out->len == start || out->len - start < max_bytes)) {
-        size_t had = out->len, wanted = max_bytes > had - start ? max_bytes - (had - start) : 1;
-        /* start small: usually little is new */
-        int64_t bytes = next_read_bytes(reader, needed, had > start ? wanted : 0);
+
+    while (rc >= 0 && reader->end.index < until) {
+        /* The first record is read whatever max_bytes is, so that the caller always makes progress. */
+        size_t done_bytes = out->len - start;
+        if (done_bytes && done_bytes >= max_bytes)
+            break;
+
+        /* The first batch is small, because usually little is new. */
+        size_t wanted = max_bytes > done_bytes ? max_bytes - done_bytes : 1;
+        int64_t bytes = next_read_bytes(reader, needed, done_bytes ? wanted : 0);
         if (bytes > 0)
             rc = read_batch(reader, until, (size_t)bytes, wanted, out, &needed);
         else
             rc = bytes < 0 ? (int)bytes : FOUND_NOTHING;
         if (rc == FOUND_LATER || rc == FOUND_LARGE)
             break;
-        is_next = is_next && out->len == had;
+        if (out->len - start > done_bytes)
+            is_new_segment = false;
+
+        /* The next record has been written, but is not in this segment, so it must start another one. If that one lacks
+         * it too, the log has a gap, and open_next would open the same file forever. */
         if (rc == FOUND_NOTHING) {
-            rc = is_next ? -ENODATA : open_next(reader);
-            is_next = true;
+            rc = is_new_segment ? -ENODATA : open_next(reader);
+            is_new_segment = true;
             needed = 0;
         }
     }
-    if (rc < 0 && out->len == start)
+
+    /* The reader has advanced past the records in `out`, so an error must not discard them. If the error persists, the
+     * next call returns it. */
+    bool has_records = out->len > start;
+    if (rc < 0 && !has_records)
         return rc;
-    *ret_index = out->len > start ? reader->end.index : 0;
+    *ret_index = has_records ? reader->end.index : 0;
     return 0;
 }
 
@@ -270,6 +293,7 @@ static int search_segment(struct log_reader *reader, uint64_t first_index, struc
     struct segment_header header;
     struct segment_frame frame;
     bool found = false;
+
     segment_name(first_index, name);
     int rc = segment_reader_open(&segment, reader->disk, name);
     if (rc < 0)
@@ -277,23 +301,31 @@ static int search_segment(struct log_reader *reader, uint64_t first_index, struc
     rc = segment_reader_header(&segment, &header);
     if (rc >= 0)
         rc = seek_segment(&segment, reader->entry.start.segment == first_index ? &reader->entry : NULL, theirs, ours);
+
+    /* Stop at our last written record: the store's thread may be appending after it, so the next frame may be
+     * incomplete. */
     while (rc >= 0 && !(found && reader->end.index == ours.index) && (rc = segment_reader_next(&segment, &frame)) > 0) {
         if (frame.kind == FRAME_MARKER)
             continue;
         struct log_end position = {frame.record.header.epoch, frame.record.header.index};
         if (!log_end_reaches(theirs, position))
             break;
+
         found = true;
         reader->end = position;
         reader->offset = segment_reader_offset(&segment);
         reader->common_checksum = get_u32(segment_reader_bytes(&segment, &frame).data);
     }
+
+    /* The reader takes the open file, so it can continue even if the segment is removed meanwhile. */
     if (rc >= 0 && found) {
         disk_close(reader->file);
         reader->file = segment.file;
         segment.file = NULL;
     }
     segment_reader_close(&segment);
+
+    /* The scan has not passed the written records, so a file that ends inside a frame is corrupt. */
     return rc == -ENODATA ? -EBADMSG : rc < 0 ? rc : found;
 }
 
@@ -350,6 +382,8 @@ static int search_snapshots(struct log_reader *reader, const struct recovery_fil
     struct log_end end = {0};
     struct record record = {0};
     int rc = 0;
+
+    /* A snapshot's name has only its index. The epoch is in its header. */
     for (size_t i = files->snapshot_count; rc == 0 && end.index == 0 && i-- > 0;)
         if (files->snapshots[i] <= theirs.index) {
             rc = snapshot_end_of(reader->disk, files->snapshots[i], &end);
@@ -357,15 +391,23 @@ static int search_snapshots(struct log_reader *reader, const struct recovery_fil
         }
     if (rc < 0 || end.index == 0)
         return rc;
+
+    /* The snapshot is of use only if a segment continues directly after it. */
     reader->end = end;
     reader->common_checksum = 0;
     rc = open_next(reader);
     if (rc == 0)
         rc = peek_next(reader, ours.index, scratch, &record);
-    if (rc < 0 || log_end_equal(end, theirs))
-        return rc < 0 ? rc : 1;
+    if (rc < 0)
+        return rc;
+    if (log_end_equal(end, theirs))
+        return 1;
+
+    /* The replica has later records. They have diverged only if it cannot have our next record, and only a log with a
+     * later epoch may make it truncate them. */
     const struct log_end next = {record.header.epoch, record.header.index};
-    return rc > 0 && !log_end_reaches(theirs, next) && theirs.epoch < ours.epoch;
+    bool has_diverged = rc > 0 && !log_end_reaches(theirs, next);
+    return has_diverged && theirs.epoch < ours.epoch;
 }
 
 /* A missing, corrupt or discontinuous segment proves nothing, and counts as "not found". So does one that
@@ -396,26 +438,34 @@ static int find_common(struct log_reader *reader, struct log_end theirs, struct 
 int log_reader_open(struct disk *disk, struct log_end theirs, struct log_end ours, const struct offset_entry *entry,
                     struct log_reader **ret_reader, enum catchup *ret_catchup, struct log_end *ret_common)
 {
-    if (theirs.epoch > ours.epoch || (theirs.epoch == ours.epoch && theirs.index > ours.index))
+    /* Only a log with a later epoch may make a replica discard records, whether by truncation or by a full sync. */
+    bool is_replica_ahead = theirs.epoch > ours.epoch || (theirs.epoch == ours.epoch && theirs.index > ours.index);
+    if (is_replica_ahead)
         return -ESTALE;
+
     struct log_reader *reader = calloc(1, sizeof *reader);
     if (!reader)
         return -ENOMEM;
     reader->disk = disk;
     if (entry)
         reader->entry = *entry;
+
+    /* An empty replica needs a full sync, because the log lacks the store's initial state. */
     int rc = theirs.index ? find_common(reader, theirs, ours, false) : 0;
     if (rc == -EIO) /* a transient error must not cause a full sync */
         rc = find_common(reader, theirs, ours, true);
-    if (rc > 0 && log_end_equal(reader->end, theirs)) {
+
+    bool has_common = rc > 0;
+    if (has_common && log_end_equal(reader->end, theirs)) {
         *ret_reader = reader;
         *ret_catchup = CATCHUP_CONTINUE;
         return 0;
     }
-    if (rc > 0)
+
+    if (has_common)
         *ret_common = reader->end;
     if (rc >= 0)
-        *ret_catchup = rc > 0 ? CATCHUP_TRUNCATE : CATCHUP_FULL_SYNC;
+        *ret_catchup = has_common ? CATCHUP_TRUNCATE : CATCHUP_FULL_SYNC;
     log_reader_close(reader);
     return rc < 0 ? rc : 0;
 }

@@ -189,21 +189,30 @@ static int save_segment(const struct truncation *truncation, uint64_t first_inde
     char name[LOG_NAME_BYTES];
     struct segment_reader reader;
     struct segment_frame frame;
+
     segment_name(first_index, name);
-    int rc = segment_reader_open(&reader, truncation->disk, name), written = 0;
+    int rc = segment_reader_open(&reader, truncation->disk, name);
     if (rc < 0)
         return rc;
+
+    int write_rc = 0;
     rc = start_reading(&reader, first_index, &truncation->entry);
-    while (rc >= 0 && written == 0 && (rc = segment_reader_next(&reader, &frame)) > 0) {
+    while (rc >= 0 && write_rc == 0 && (rc = segment_reader_next(&reader, &frame)) > 0) {
+        /* A sync marker is valid only at its own offset (segment.h), so it is not copied. */
         const struct bytes bytes = segment_reader_bytes(&reader, &frame);
         if (frame.kind == FRAME_MARKER || frame.record.header.index <= truncation->last.index)
             continue;
-        written = buf_append(&tail->pending, bytes.data, bytes.len);
-        if (written == 0 && tail->pending.len >= PENDING_BYTES)
-            written = write_pending(tail);
+        write_rc = buf_append(&tail->pending, bytes.data, bytes.len);
+        if (write_rc == 0 && tail->pending.len >= PENDING_BYTES)
+            write_rc = write_pending(tail);
     }
     segment_reader_close(&reader);
-    return written < 0 ? written : rc == -EBADMSG || rc == -ENODATA ? 0 : rc;
+    if (write_rc < 0)
+        return write_rc;
+
+    /* These records are being discarded, so corruption among them must not prevent the truncation. */
+    bool is_corrupt = rc == -EBADMSG || rc == -ENODATA;
+    return is_corrupt ? 0 : rc;
 }
 
 static int save_records(const struct truncation *truncation, struct tail_file *tail)
@@ -299,10 +308,15 @@ static int truncate_files(struct disk *disk, uint64_t index, const struct offset
     if (rc < 0)
         return rc;
     *ret_segment = 0;
+
+    /* A snapshot from `index` on includes divergent records, and a start would load them again. */
     for (size_t i = files.snapshot_count; rc == 0 && i-- > 0 && files.snapshots[i] >= index;) {
         snapshot_name(files.snapshots[i], name);
         rc = disk_remove_if_exists(disk, name);
     }
+
+    /* A segment is named after its first record. Only the last one that starts before `index` can have both records to
+     * keep and records to remove. */
     for (size_t i = files.segment_count; rc == 0 && i-- > 0 && *ret_segment == 0;) {
         if (files.segments[i] < index) {
             *ret_segment = files.segments[i];
@@ -312,6 +326,7 @@ static int truncate_files(struct disk *disk, uint64_t index, const struct offset
         rc = disk_remove_if_exists(disk, name);
     }
     recovery_files_close(&files);
+
     return rc == 0 && *ret_segment ? truncate_segment(disk, *ret_segment, index, entry) : rc;
 }
 

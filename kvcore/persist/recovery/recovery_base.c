@@ -48,16 +48,23 @@ int recovery_base_list(struct disk *disk, const struct recovery_files *files, in
     size_t count = 0;
     if (!bases)
         return -ENOMEM;
-    if (files->segment_count && files->segments[0] == 1 && (!files->snapshot_count || files->snapshots[0]))
+
+    /* A snapshot at index 0 precedes the first record too, and takes the place of the empty store. */
+    bool has_first_record = files->segment_count && files->segments[0] == 1;
+    bool has_initial_snapshot = files->snapshot_count && files->snapshots[0] == 0;
+    if (has_first_record && !has_initial_snapshot)
         bases[count++] = describe_empty_store(disk, created_ns);
     for (size_t i = 0; i < files->snapshot_count; i++)
         bases[count++] = describe_snapshot(disk, files->snapshots[i]);
+
+    /* A whole segment counts toward the last base before its first record. */
     for (size_t i = 0, after = 0; i < files->segment_count; i++) {
         while (after < count && bases[after].index < files->segments[i])
             after++;
         if (after)
             bases[after - 1].log_bytes += files->sizes[i];
     }
+
     *ret_bases = bases;
     *ret_count = count;
     return 0;

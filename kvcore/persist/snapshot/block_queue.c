@@ -168,6 +168,18 @@ static void put_inline_as_chunk(struct block_queue *blocks, char *at, const stru
     blocks->counts.chunks++;
 }
 
+static int put_extents(struct block_queue *blocks, uint64_t id, const struct cold *cold)
+{
+    for (size_t i = 0; i < cold->count; i++) {
+        char *at = reserve(blocks, CODEC_CHUNK_HEADER_MAX + EXTENT_ENCODED_BYTES_MAX);
+        if (!at)
+            return blocks->error;
+        commit(blocks, inode_codec_put_extent(at, id, &cold->extents[i]));
+        blocks->counts.chunks++;
+    }
+    return 0;
+}
+
 int block_queue_put_inode(struct block_queue *blocks, const struct inode *inode)
 {
     struct inode_record record;
@@ -196,7 +208,7 @@ int block_queue_put_inode(struct block_queue *blocks, const struct inode *inode)
     }
     if (needs_chunk)
         put_inline_as_chunk(blocks, at, &record);
-    return 0;
+    return inode_cold(inode) ? put_extents(blocks, inode->id, inode_cold(inode)) : 0;
 }
 
 /* Adds a reference to a chunk at the end of the open block. Returns -ENOMEM on failure. */

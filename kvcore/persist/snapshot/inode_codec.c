@@ -54,6 +54,7 @@ size_t inode_codec_bytes_max(const struct inode *inode)
     return inode_embeds_name(inode) ? bytes : bytes + CODEC_NAMES_MAX * CODEC_NAME_BYTES_MAX;
 }
 
+/* Returns the bitmap of the fields that the decoder cannot predict. Each test mirrors a default in get_delta. */
 static unsigned delta_fields(const struct inode_codec_base *base, const struct inode_record *record, unsigned extra)
 {
     unsigned delta = extra ? DELTA_EXTRA : 0;
@@ -63,6 +64,8 @@ static unsigned delta_fields(const struct inode_codec_base *base, const struct i
     delta |= record->version != base->version ? DELTA_VERSION : 0;
     delta |= record->mtime_ns != base->mtime_ns ? DELTA_MTIME : 0;
     delta |= record->btime_ns != record->mtime_ns ? DELTA_BTIME : 0;
+
+    /* With several names, each is encoded together with its directory (put_links). */
     delta |= record->name_count == 1 && record->dir != base->dir ? DELTA_DIR : 0;
     return delta;
 }
@@ -183,6 +186,15 @@ char *inode_codec_put_chunk_header(char *at, uint64_t id, uint64_t number, size_
     return put_varint(put_varint(put_id(at, id), number), length);
 }
 
+char *inode_codec_put_extent(char *at, uint64_t id, const struct cold_extent *extent)
+{
+    char encoded[EXTENT_ENCODED_BYTES_MAX];
+    size_t length = (size_t)(cold_extent_encode(encoded, extent) - encoded);
+    char *data = inode_codec_put_chunk_header(at, id, 0, length);
+    *at = CODEC_EXTENT;
+    return mempcpy(data, encoded, length);
+}
+
 /* --- decoding --- */
 
 static int64_t get_difference(struct decode *decode, int64_t before)
@@ -203,7 +215,7 @@ unsigned inode_codec_get_kind(struct decode *decode)
     if (decode->bad || decode->at == decode->end)
         return 0;
     uint8_t kind = get_byte(decode);
-    if (kind < CODEC_INODE || kind > CODEC_CHUNK)
+    if (kind < CODEC_INODE || kind > CODEC_EXTENT)
         decode->bad = true;
     return decode->bad ? 0 : kind;
 }
@@ -286,14 +298,24 @@ void inode_codec_get_chunk(struct decode *decode, struct chunk_record *ret_chunk
 
 bool inode_codec_get_inline(struct decode *decode, struct inode_record *record)
 {
+    /* A value above CODEC_VALUE_BYTES_MAX is encoded as a rope, even if the tree stores it inline. */
+    bool fits_inline = record->is_rope && record->size > 0 && record->size <= INLINE_BYTES_MAX;
+    if (!fits_inline)
+        return false;
+
+    /* A list of names or xattrs belongs to this record, so the next bytes would not be the kind of another one. */
+    if (record->name_count != 1 || record->has_xattrs)
+        return false;
+
+    /* The chunk may be anywhere after its inode. Decode a copy, so that any other record stays unread. */
     struct decode ahead = *decode;
     struct chunk_record chunk;
-    if (!record->is_rope || record->size == 0 || record->size > INLINE_BYTES_MAX || record->name_count != 1 ||
-        record->has_xattrs || inode_codec_get_kind(&ahead) != CODEC_CHUNK)
+    if (inode_codec_get_kind(&ahead) != CODEC_CHUNK)
         return false;
     inode_codec_get_chunk(&ahead, &chunk);
     if (ahead.bad || chunk.id != record->id || chunk.number != 0 || chunk.data.len != record->size)
         return false;
+
     record->is_rope = false;
     record->value = chunk.data;
     *decode = ahead;

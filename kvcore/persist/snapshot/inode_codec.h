@@ -2,19 +2,22 @@
  *
  * Each inode is delta-encoded against the previous inode in the block, so most inodes take about a dozen bytes plus
  * their name and value. If an inode has more names than fit in its record, the others follow immediately. A value that
- * is stored as a rope is written as one record for each chunk, anywhere after the inode.
+ * is stored as a rope is written as one record for each chunk, anywhere after the inode. Its cold extents follow
+ * the inode's names.
  */
 #ifndef KV_PERSIST_SNAPSHOT_INODE_CODEC_H
 #define KV_PERSIST_SNAPSHOT_INODE_CODEC_H
 
 #include "kvcore/base/limits.h"
 #include "kvcore/base/varint.h"
+#include "kvcore/tree/cold.h"
 #include "kvcore/tree/mutate/inode_record.h"
 
 enum codec_kind {
     CODEC_INODE = 1,
     CODEC_NAMES = 2, /* more names of the preceding inode */
     CODEC_CHUNK = 3,
+    CODEC_EXTENT = 4, /* like chunk 0, but the data is an encoded extent (kvcore/tree/cold.h) */
 };
 
 enum {
@@ -42,6 +45,8 @@ char *inode_codec_put(char *at, struct inode_codec_base *base, const struct inod
 char *inode_codec_put_names(char *at, const struct inode_link **next);
 /* Encodes a chunk record up to its data. Writes at most CODEC_CHUNK_HEADER_MAX bytes. */
 char *inode_codec_put_chunk_header(char *at, uint64_t id, uint64_t number, size_t length);
+/* Encodes an extent record. Writes at most CODEC_CHUNK_HEADER_MAX + EXTENT_ENCODED_BYTES_MAX bytes. */
+char *inode_codec_put_extent(char *at, uint64_t id, const struct cold_extent *extent);
 
 struct chunk_record {
     uint64_t id, number;

@@ -61,13 +61,15 @@ static int load_inode(struct snapshot_loader *loader, struct decode *decode, str
     return rc == 0 && record.has_xattrs ? load_xattrs(loader, decode) : rc;
 }
 
-static int load_chunk(struct snapshot_loader *loader, struct decode *decode)
+static int load_chunk(struct snapshot_loader *loader, struct decode *decode, enum codec_kind kind)
 {
     struct chunk_record chunk;
     inode_codec_get_chunk(decode, &chunk);
     loader->counts.chunks++;
     if (!loader->build || decode->bad)
         return 0;
+    if (kind == CODEC_EXTENT)
+        return forward_error(loader, tree_loader_add_extent(loader->build, chunk.id, chunk.data));
     return forward_error(loader, tree_loader_add_chunk(loader->build, chunk.id, chunk.number, chunk.data));
 }
 
@@ -83,7 +85,7 @@ int snapshot_load_inodes(struct snapshot_loader *loader, struct bytes payload)
         else if (kind == CODEC_NAMES)
             rc = load_names(loader, &decode, inode_codec_get_count(&decode, CODEC_NAMES_MAX));
         else
-            rc = load_chunk(loader, &decode);
+            rc = load_chunk(loader, &decode, kind);
     }
     return rc == 0 && decode.bad ? fail_invalid(loader, "the block contains an invalid inode record") : rc;
 }

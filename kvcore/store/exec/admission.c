@@ -7,6 +7,7 @@
 #include "kvcore/store/exec/charges.h"
 #include "kvcore/store/exec/entries.h"
 #include "kvcore/store/exec/open_inodes.h"
+#include "kvcore/store/exec/store_tier.h"
 
 #include <stdio.h>
 
@@ -32,6 +33,23 @@ static int admit_copied_xattrs(struct exec *exec)
     return exec_admit_record(exec, (struct storage_need){.record_bytes = bytes + reply_bytes});
 }
 
+static int admit_memory(struct exec *exec, uint64_t bytes)
+{
+    struct store *store = exec->store;
+    uint64_t limit = store_limit(store);
+    uint64_t reserved = eviction_reserved_bytes(&store->eviction, exec->session ? exec->session->id : 0);
+    if (bytes <= limit && store_used(store) + reserved <= limit - bytes)
+        return 0;
+
+    uint64_t with_reserved = bytes + reserved <= limit ? bytes + reserved : bytes;
+    int rc = store_awaits_uploads(store, with_reserved) ? exec_await_uploads(exec, bytes) : -ENOSPC;
+    if (rc == -ENOSPC) {
+        exec->need.bytes = bytes;
+        exec->need.limit_id = 0;
+    }
+    return rc;
+}
+
 int exec_admit(struct exec *exec, uint64_t bytes)
 {
     /* Missing parents and inherited ACLs can make a record much longer than its request. */
@@ -40,21 +58,22 @@ int exec_admit(struct exec *exec, uint64_t bytes)
             exec->reply, -E2BIG,
             "%s: too many changes for one request, so only the first keys were set; send fewer keys at a time",
             kv_op_info(exec->request->op)->name);
-    int rc = exec->copied_xattr_bytes && !exec->is_admitted ? admit_copied_xattrs(exec) : 0;
-    if (rc < 0 || exec->is_admitted)
+    if (exec->is_admitted) /* the first call has covered the request's total need */
+        return 0;
+
+    int rc = exec->copied_xattr_bytes ? admit_copied_xattrs(exec) : 0;
+    if (rc < 0)
         return rc;
-    bool has_charges = exec->has_charges;
+
+    bool has_charges = exec->has_charges; /* charges_check clears the field */
     if (has_charges && (rc = charges_check(exec)) < 0)
         return rc;
-    if (bytes > exec->granted_bytes) {
-        uint64_t limit = store_limit(exec->store);
-        uint64_t reserved = eviction_reserved_bytes(&exec->store->eviction, exec->session ? exec->session->id : 0);
-        if (bytes > limit || store_used(exec->store) + reserved > limit - bytes) {
-            exec->need.bytes = bytes;
-            exec->need.limit_id = 0;
-            return -ENOSPC;
-        }
-    }
+
+    /* What eviction has granted is not checked again, because it may leave the store a little above its limit. */
+    if (bytes > exec->granted_bytes && (rc = admit_memory(exec, bytes)) < 0)
+        return rc;
+
+    /* Later evictions must know which files are open, and which are new. */
     if (has_charges && exec->store->evict.policy != EVICT_NONE)
         open_inodes_query_for_limits(exec->store);
     if (entries_are_used(exec->store))
@@ -74,19 +93,29 @@ int exec_admit_growth(struct exec *exec, const struct inode *file, uint64_t end,
     return exec_admit(exec, bytes);
 }
 
-static const char *advice(const struct store *store, int cause)
+static const char *advice(const struct store *store, int cause, uint64_t need_bytes)
 {
+    if (store->tier && need_bytes > store_limit(store))
+        return "one request must fit in memory; raise maxmemory, or write the file through a mount";
     if (cause == -EDQUOT)
         return "the log has no space to record evictions; free space on the disk";
-    if (cause == -EFBIG && evict_protected_bytes(&store->evict) < store->options.memory_bytes_max / 4 * 3)
-        return "the file or request would displace too much of the cache; raise maxmemory, or store less";
+    if (cause == -EFBIG && evict_protected_bytes(&store->evict) < store_capacity(store) / 4 * 3)
+        return store->tier ? "the file or request would displace too much of the cache; raise max-size and maxmemory, "
+                             "or store less"
+                           : "the file or request would displace too much of the cache; raise maxmemory, or store less";
+
+    /* With a bucket, more memory would not help if uploads fail or max-size is the bound. */
+    if (store_spares_cold_files(store))
+        return "the bucket accepts no uploads; `kv info bucket` shows why";
+    if (store->tier && store_tier_excess_bytes(store) > 0)
+        return store_tier_advice(store);
+
     if (store->evict.policy == EVICT_NONE)
         return "delete keys, give it more memory (maxmemory, or the limit of its container), or choose a "
                "maxmemory-policy";
     if (store->evict.policy == EVICT_TTL)
         return "volatile-ttl evicts only files that expire and are not locked or below user.kv.evict=never; delete "
-               "keys, "
-               "or raise maxmemory";
+               "keys, or raise maxmemory";
     return "the rest is locked, in use, migrating or below user.kv.evict=never; delete keys, or raise maxmemory";
 }
 
@@ -96,13 +125,13 @@ int exec_reject_full(struct exec *exec, int cause)
     if (exec->need.limit_id && radix_find(&exec->tree->limits, exec->need.limit_id))
         return charges_reject(exec, cause);
     store->stats.rejected++;
-    store->stats.rejected_advice = advice(store, cause);
+    store->stats.rejected_advice = advice(store, cause, exec->need.bytes);
     char shard[32] = "";
     if (store->state.ownership.map)
         snprintf(shard, sizeof shard, " on shard %u", store->state.ownership.number);
     kv_reply_fail(exec->reply, -ENOSPC,
                   "%s: " STORE_FULL_TEXT " %llu of %llu bytes (maxmemory)%s, and this needs up to %llu more; %s",
-                  kv_op_info(exec->request->op)->name, (unsigned long long)store_used(store),
+                  kv_op_info(exec->request->op)->name, (unsigned long long)store_memory_used(store),
                   (unsigned long long)store->options.memory_bytes_max, shard, (unsigned long long)exec->need.bytes,
                   store->stats.rejected_advice);
     exec->reply->cause = ERROR_CAUSE_MAXMEMORY;
@@ -182,7 +211,7 @@ static uint64_t shared_bytes(const struct store *store, const struct kv_request 
     if (request->op != KV_OP_COPY || request->inode.kind != KV_REF_ID)
         return 0;
     const struct inode *source = tree_find(store->state.tree, request->inode.id);
-    uint64_t bytes = source && inode_is_file(source) ? inode_stored_bytes(source) : 0;
+    uint64_t bytes = source && inode_is_file(source) ? inode_stored_bytes(source) - inode_cold_bytes(source) : 0;
     return bytes < request->length ? bytes : request->length;
 }
 

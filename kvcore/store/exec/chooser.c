@@ -1,14 +1,18 @@
 #include "kvcore/store/exec/chooser.h"
 
+#include "kvcore/base/liveness.h"
 #include "kvcore/store/exec/open_inodes.h"
+#include "kvcore/store/exec/store_tier.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/file_counts.h"
 
 #include <stdlib.h>
+#include <sys/param.h>
 
 enum {
     RECENT_MS = 5000, /* see evict_owner.recent_ns */
     REPORT_MS = 3000, /* in which a mount has surely reported a use of a cached file */
+    COLD_SHARE = 4,   /* the spared cold files use at most a quarter of the memory */
 };
 
 static int compare_ids(const void *a, const void *b)
@@ -71,25 +75,123 @@ static bool is_open(const struct store *store, const struct inode *inode)
     return scope != SCOPE_UNIT && scope != SCOPE_UNIT_MEMBER;
 }
 
+/* Returns the next inode below the victim, or NULL. *name is the position, and must be NULL at the start. */
+static const struct inode *next_member(struct chooser *chooser, const struct inode *victim, const struct dentry **name)
+{
+    if (!inode_is_dir(victim))
+        return NULL;
+    chooser->owner.walked_names++;
+    liveness_report(LIVENESS_COMPONENT_BYTES);
+    *name = tree_next_in_subtree(victim, *name ? *name : inode_dir_dentry(victim));
+    return *name ? dentry_inode(*name) : NULL;
+}
+
+/* Ranks a file, unit or entry while the memory is full of bytes that cannot be uploaded. Those are evicted first. A
+ * victim that is wholly in the bucket would free almost nothing, and small files could otherwise all be lost. */
+static enum evict_priority priority_in_outage(struct chooser *chooser, const struct inode *victim)
+{
+    const struct inode *unit;
+    enum evict_scope scope = entries_scope(chooser->store, victim, &unit);
+    if (scope == SCOPE_UNIT_MEMBER)
+        return EVICT_NORMAL; /* its unit decides */
+    if (scope != SCOPE_UNIT && inode_is_dir(victim))
+        return EVICT_RECENT_DIR;
+
+    bool has_cold = false;
+    const struct dentry *name = NULL;
+    for (const struct inode *inode = victim; inode; inode = next_member(chooser, victim, &name)) {
+        if (store_tier_hot_bytes(chooser->store->tier, inode))
+            return EVICT_NORMAL;
+        has_cold |= inode_cold_bytes(inode) > 0;
+    }
+    return has_cold ? EVICT_NOT_NOW : EVICT_RECENT_DIR;
+}
+
+/* Returns the most memory that a spared victim may use. Each victim gets a part of 1/COLD_SHARE of the evictable
+ * memory, in proportion to its size. The spared ones thus cannot fill the memory, however many there are. */
+static uint64_t spared_memory_max(const struct chooser *chooser, const struct inode *victim)
+{
+    const struct store *store = chooser->store;
+    const struct tree *tree = store->state.tree;
+    uint64_t limit = store_limit(store), fixed = evict_protected_bytes(&store->evict) + chooser->need->bytes;
+    double share = (double)file_counts_subtree_bytes(tree, victim) / (double)(file_counts_bytes(tree, tree->root) + 1);
+    return (uint64_t)(MIN(share, 1) * (double)(limit - MIN(limit, fixed)) / COLD_SHARE);
+}
+
+/* Ranks a file, unit or entry while inodes and small files fill the memory. A large cold one is evicted late, because
+ * it would free almost no memory. It is evicted as usual once the cache reaches max-size. */
+static enum evict_priority priority_by_memory(struct chooser *chooser, const struct inode *victim)
+{
+    /* Another name of a file may be in an entry, which that file would then keep. */
+    if (!inode_is_dir(victim) && (!inode_cold(victim) || inode_nlink(victim) > 1))
+        return EVICT_NORMAL;
+    const struct inode *unit;
+    enum evict_scope scope = entries_scope(chooser->store, victim, &unit);
+    if (scope == SCOPE_UNIT_MEMBER || (scope != SCOPE_UNIT && inode_is_dir(victim)))
+        return EVICT_NORMAL;
+
+    uint64_t bytes = 0, bytes_max = spared_memory_max(chooser, victim);
+    bool has_cold = false;
+    const struct dentry *name = NULL;
+    for (const struct inode *inode = victim; inode; inode = next_member(chooser, victim, &name)) {
+        const struct cold *cold = inode_cold(inode);
+        bytes += inode_memory_bytes(inode);
+        bytes += cold ? sizeof *cold + cold->count * (sizeof(struct cold_extent) + sizeof(struct cold_object)) : 0;
+        if (bytes > bytes_max)
+            return EVICT_NORMAL;
+        has_cold |= cold != NULL;
+    }
+    return has_cold ? EVICT_RECENT_DIR : EVICT_NORMAL;
+}
+
+/* Returns the lowest priority that the inode can have, given what its eviction would free. */
+static enum evict_priority priority_with_bucket(struct chooser *chooser, const struct inode *inode)
+{
+    /* A limit and max-size count cold bytes like any others, so only a search for memory spares them. */
+    const struct store *store = chooser->store;
+    if (!chooser->need || chooser->limit || store_tier_excess_bytes(store) > 0)
+        return EVICT_NORMAL;
+
+    if (store_spares_cold_files(store))
+        return priority_in_outage(chooser, inode);
+    return store->state.tree->cold.bytes ? priority_by_memory(chooser, inode) : EVICT_NORMAL;
+}
+
+/* Returns how reluctantly the inode is evicted. */
 static enum evict_priority priority_of(struct evict_owner *owner, const struct inode *inode)
 {
     struct chooser *chooser = (struct chooser *)owner;
     struct store *store = chooser->store;
     const struct buf *request_ids = &store->eviction.request_ids;
+
+    /* A pinned directory must keep its key. An entry around it could never be evicted, and is therefore dissolved. */
     if (inode_is_dir(inode) && store_is_pinned(store, inode)) {
         if (entries_find_dissolvable(store, inode))
             store->evict.configured_id = inode->id;
         return EVICT_LOCKED;
     }
+
     if (locks_has(&store->locks, inode->id))
         return record_blocked(chooser, inode, EVICT_LOCKED);
+
+    /* A write must not evict the inodes that it has looked up. */
     if (chooser->need && request_ids->len &&
         bsearch(&inode->id, request_ids->data, request_ids->len / sizeof inode->id, sizeof inode->id, compare_ids))
         return record_blocked(chooser, inode, EVICT_NOT_NOW);
     if (!store_may_remove(store, inode))
         return EVICT_NOT_NOW;
-    if (!is_open(store, inode))
-        return entries_priority(&chooser->spared, inode);
+
+    enum evict_priority least = store->tier ? priority_with_bucket(chooser, inode) : EVICT_NORMAL;
+    owner->spares_idle |= least != EVICT_NORMAL;
+    if (least == EVICT_NOT_NOW)
+        return EVICT_NOT_NOW;
+
+    if (!is_open(store, inode)) {
+        enum evict_priority priority = entries_priority(&chooser->spared, inode);
+        return priority > least ? priority : least;
+    }
+
+    /* An open file is the last resort, after dissolving an entry. An open directory is never evicted. */
     record_blocked(chooser, inode, EVICT_NOT_NOW);
     if (inode_is_dir(inode) || chooser->blocked_entry_bytes)
         return EVICT_NOT_NOW;
@@ -187,8 +289,9 @@ static bool is_only_queried(struct evict_owner *owner, const struct inode *inode
 struct chooser chooser_of(struct store *store, const struct memory_need *need, struct dir_limit *limit)
 {
     int64_t now_ns = clock_real_ns(store->options.clock), recent_ns = now_ns - RECENT_MS * 1000000ll;
-    struct chooser chooser = {.owner = {priority_of, probe, classify, limit ? limit->max_bytes : store_limit(store),
-                                        recent_ns, .now_ns = now_ns, .is_only_queried = is_only_queried},
+    struct chooser chooser = {.owner = {priority_of, probe, classify,
+                                        limit ? limit->max_bytes : eviction_capacity(store), recent_ns,
+                                        .now_ns = now_ns, .is_only_queried = is_only_queried},
                               .store = store,
                               .need = need,
                               .limit = limit};

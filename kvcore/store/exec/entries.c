@@ -120,21 +120,24 @@ static void warn_of_read_only(struct exec *exec, const struct inode *dir)
 
 void entries_publish(struct exec *exec, struct inode *inode)
 {
-    if (!entries_are_used(exec->store) || !inode_is_dir(inode) || !inode_dir_part(inode)->below.files ||
-        parent_of(inode) == exec->tree->root || is_boundary(exec->store, inode) || !may_be_published(exec, inode) ||
-        dir_policy_flags(inode) & DIR_PUBLISHED)
+    if (!entries_are_used(exec->store) || !inode_is_dir(inode) || !inode_dir_part(inode)->below.files)
         return;
-    bool is_incomplete = dir_policy_flags(inode) & DIR_INCOMPLETE;
-    /* With both flags, a package is evicted first and whole, so that its program fetches it again. */
-    if (!is_incomplete ||
-        file_counts_bytes(exec->tree, inode) <= entries_cache_of(exec->store, inode).capacity / ENTRY_SHARE)
+    if (parent_of(inode) == exec->tree->root || is_boundary(exec->store, inode))
+        return; /* such a directory is never an entry */
+    if (!may_be_published(exec, inode) || dir_policy_flags(inode) & DIR_PUBLISHED)
+        return;
+
+    if (!(dir_policy_flags(inode) & DIR_INCOMPLETE)) {
         exec_add_dir_flags(exec, inode, DIR_PUBLISHED);
-    if (is_incomplete) {
-        exec->store->evict.next_id = inode->id;
-        warn_of_read_only(exec, inode);
-    } else {
         entries_spare_published(exec, inode);
+        return;
     }
+
+    /* With both flags, a package is evicted first and whole, so that its program fetches it again. */
+    if (file_counts_bytes(exec->tree, inode) <= entries_cache_of(exec->store, inode).capacity / ENTRY_SHARE)
+        exec_add_dir_flags(exec, inode, DIR_PUBLISHED);
+    exec->store->evict.next_id = inode->id;
+    warn_of_read_only(exec, inode);
 }
 
 int entries_check_rename(struct exec *exec, const struct inode *inode, bool to_top_level)

@@ -10,7 +10,7 @@ static const char DISSOLVED[] = "was dissolved and can lose files";
 struct entry_cache entries_cache_of(const struct store *store, const struct inode *dir)
 {
     const struct tree *tree = store->state.tree;
-    struct entry_cache cache = {store_limit(store), &store->eviction.recent};
+    struct entry_cache cache = {eviction_capacity(store), &store->eviction.recent};
     for (const struct dir_limit *limit = dir_limit_above(tree, dir); limit; limit = dir_limit_outer(tree, limit))
         if (limit->max_bytes < cache.capacity)
             cache = (struct entry_cache){limit->max_bytes, &limit->recent};

@@ -1,5 +1,6 @@
 /* Finds the entries and files that are evicted last (entries.h). */
 #include "kvcore/store/exec/entries_internal.h"
+#include "kvcore/store/exec/store_tier.h"
 #include "kvcore/tree/file_counts.h"
 
 enum {
@@ -87,7 +88,7 @@ void entries_record_stat(struct exec *exec, struct inode *inode)
 /* Returns the room for evictable files in the store, or below `limit` if that is not NULL. */
 static uint64_t evictable_capacity(const struct store *store, const struct dir_limit *limit)
 {
-    uint64_t max = limit ? limit->max_bytes : store->options.memory_bytes_max;
+    uint64_t max = limit ? limit->max_bytes : store_capacity(store);
     uint64_t protected = limit ? limit->hand.last.protected_bytes : evict_protected_bytes(&store->evict);
     return max > protected ? max - protected : 0;
 }
@@ -95,21 +96,34 @@ static uint64_t evictable_capacity(const struct store *store, const struct dir_l
 static void count_in_period(struct evict_recent *recent, uint64_t capacity, uint64_t bytes, int64_t now_ns)
 {
     if (!recent->start_ns[0]) {
-        *recent = (struct evict_recent){{now_ns, now_ns}, {0, 0}};
+        *recent = (struct evict_recent){.start_ns = {now_ns, now_ns}};
     } else if (recent->bytes[0] >= capacity / PERIOD_SHARE) {
         memmove(recent->start_ns + 1, recent->start_ns, sizeof recent->start_ns - sizeof *recent->start_ns);
         recent->start_ns[0] = now_ns;
         recent->bytes[1] = recent->bytes[0];
-        recent->bytes[0] = 0;
+        recent->bytes[0] = recent->small_bytes = 0;
     }
     recent->bytes[0] += bytes;
+}
+
+/* With a bucket, small files can replace the whole memory long before the whole cache. They would then all be new, so a
+ * period also ends when they have replaced its share of the memory. */
+static void count_in_store(struct store *store, uint64_t bytes, int64_t now_ns)
+{
+    struct evict_recent *recent = &store->eviction.recent;
+    bool ends_period = store->tier && recent->small_bytes >= store_limit(store) / PERIOD_SHARE;
+    count_in_period(recent, ends_period ? 0 : evictable_capacity(store, NULL), bytes, now_ns);
+
+    /* The bytes include the inode, and the rounding of the value. */
+    if (store->tier && bytes <= 2 * store->tier->file_bytes_min)
+        recent->small_bytes += bytes;
 }
 
 void entries_count_write(struct exec *exec, uint64_t bytes, bool has_charges)
 {
     struct eviction *eviction = &exec->store->eviction;
     const struct limit_charge *sums = (const struct limit_charge *)eviction->limit_charges.data;
-    count_in_period(&eviction->recent, evictable_capacity(exec->store, NULL), bytes, exec->now_ns);
+    count_in_store(exec->store, bytes, exec->now_ns);
     for (size_t i = 0; has_charges && i < eviction->limit_charges.len / sizeof *sums; i++) {
         struct dir_limit *limit = radix_find(&exec->tree->limits, sums[i].limit_id);
         count_in_period(&limit->recent, evictable_capacity(exec->store, limit), sums[i].bytes, exec->now_ns);
@@ -159,23 +173,29 @@ void entries_find_spared(const struct store *store, const struct dir_limit *limi
     const struct recent_dir *used[] = {store->eviction.used_entries, store->eviction.probed_entries};
     const struct evict_recent *recent = limit ? &limit->recent : &store->eviction.recent;
     uint64_t capacity = evictable_capacity(store, limit), left = capacity / 100 * SPARED_PERCENT;
+
     ret_spared->born_ns = store->evict.policy == EVICT_LFU ? recent_start_ns(recent, capacity) : INT64_MAX;
     ret_spared->dir_count = 0;
     if (!entries_are_used(store))
         return;
+
     bool has_recent_dirs = filling->id || used[0]->id || used[1]->id;
     if (!has_recent_dirs)
         return;
     int64_t since_ns = clock_real_ns(store->options.clock) - SPARED_MS * 1000000ll;
+
     /* Nothing shows when an entry that is filled in place is complete, so only the last few rank above those in use. */
     uint64_t filled_bytes = 0;
     for (size_t i = 0; i < RECENT_DIRS_MAX && filling[i].added_ns > since_ns; i++)
         if (filled_bytes < capacity / ENTRY_SHARE)
             filled_bytes += add_spared(tree, limit, tree_find(tree, filling[i].id), left - filled_bytes, ret_spared);
     left -= filled_bytes;
+
+    /* The rest of the share goes first to the entries that are known to be in use, and then to those that may be. */
     for (size_t rank = 0; rank < sizeof used / sizeof *used; rank++)
         for (size_t i = 0; i < RECENT_DIRS_MAX && used[rank][i].id && used[rank][i].added_ns > since_ns; i++)
             left -= add_spared(tree, limit, tree_find(tree, used[rank][i].id), left, ret_spared);
+
     /* LRU would otherwise take a download that a tool is about to unpack, because the entries rank above it. */
     if (ret_spared->dir_count)
         ret_spared->born_ns = recent_start_ns(recent, capacity);

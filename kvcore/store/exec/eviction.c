@@ -7,6 +7,7 @@
 #include "kvcore/store/exec/chooser.h"
 #include "kvcore/store/exec/entries.h"
 #include "kvcore/store/exec/open_inodes.h"
+#include "kvcore/store/exec/store_tier.h"
 #include "kvcore/store/exec/victim.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/file_counts.h"
@@ -39,30 +40,66 @@ static bool is_in_scope(const struct chooser *chooser, const struct inode *inode
 
 /* --- requests that cannot fit --- */
 
-/* Sorts request_ids, sums their memory, and finds the file or unit that the request extends. */
-static void analyze_request(struct chooser *chooser)
+/* Returns the directory that is the eviction unit at or above the inode, or NULL. `inode` may be NULL. */
+static const struct inode *find_unit(const struct tree *tree, const struct inode *inode)
+{
+    const struct inode *unit;
+    if (!inode || dir_policy_scope(tree, inode, &unit) == SCOPE_NEVER || !inode_is_dir(unit))
+        return NULL;
+    return dir_policy_scope(tree, unit, &unit) == SCOPE_UNIT ? unit : NULL;
+}
+
+/* Finds the unit or large file that the request extends, and the memory that has been evicted for it so far. The unit
+ * is the one at or above `last_id`. */
+static void find_growing(struct chooser *chooser, uint64_t last_id)
 {
     struct store *store = chooser->store;
     const struct tree *tree = store->state.tree;
-    uint64_t *ids = (uint64_t *)store->eviction.request_ids.data, small = chooser->owner.memory_bytes_max / SMALL_SHARE;
-    size_t count = store->eviction.request_ids.len / sizeof *ids;
-    const struct inode *inode = tree_find(tree, count ? ids[count - 1] : ROOT_ID), *unit = NULL;
-    if (inode && (dir_policy_scope(tree, inode, &unit) == SCOPE_NEVER || !inode_is_dir(unit) ||
-                  dir_policy_scope(tree, unit, &unit) != SCOPE_UNIT))
-        unit = NULL;
+    uint64_t small = chooser->owner.memory_bytes_max / SMALL_SHARE;
+    const struct inode *unit = find_unit(tree, tree_find(tree, last_id));
     const struct inode *file = chooser->need->growing_id ? tree_find(tree, chooser->need->growing_id) : NULL;
-    if (unit ? is_in_scope(chooser, unit) : file && inode_stored_bytes(file) > small && is_in_scope(chooser, file)) {
-        chooser->growing_id = unit ? unit->id : file->id;
-        chooser->displaced_bytes = (uintptr_t)radix_find(&store->eviction.displaced, chooser->growing_id);
-        chooser->displaced_bytes += unit || chooser->displaced_bytes ? 0 : small;
-    }
+
+    const struct inode *growing = unit;
+    if (!unit && file && inode_stored_bytes(file) > small)
+        growing = file;
+    if (!growing || !is_in_scope(chooser, growing))
+        return;
+
+    chooser->growing_id = growing->id;
+    chooser->displaced_bytes = (uintptr_t)radix_find(&store->eviction.displaced, growing->id);
+
+    /* A file is not tracked while it is small, so it starts with that share. */
+    if (!unit && !chooser->displaced_bytes)
+        chooser->displaced_bytes = small;
+}
+
+/* Returns the id from the request's last lookup. Call this before analyze_request has sorted the ids. */
+static uint64_t last_request_id(const struct store *store)
+{
+    const struct buf *ids = &store->eviction.request_ids;
+    return ids->len ? ((const uint64_t *)ids->data)[ids->len / sizeof(uint64_t) - 1] : ROOT_ID;
+}
+
+/* Sorts request_ids, sums their memory, and finds the file or unit that the request extends. */
+static void analyze_request(struct chooser *chooser, uint64_t last_id)
+{
+    struct store *store = chooser->store;
+    const struct tree *tree = store->state.tree;
+    const uint64_t *ids = (const uint64_t *)store->eviction.request_ids.data;
+    size_t count = store->eviction.request_ids.len / sizeof *ids;
+
+    find_growing(chooser, last_id);
     chooser_sort_request_ids(store);
-    for (size_t i = 0; i < count; i++)
-        if ((i == 0 || ids[i] != ids[i - 1]) && (inode = tree_find(tree, ids[i])) && is_in_scope(chooser, inode) &&
-            !evict_is_protected(&store->evict, tree, &chooser->owner, inode))
-            chooser->request_bytes += !inode_is_file(inode) ? 0
-                                      : chooser->limit      ? file_counts_value_bytes(inode)
-                                                            : inode_stored_bytes(inode);
+
+    /* The request's own files cannot be evicted for it. seems_too_large counts the protected ones separately. */
+    for (size_t i = 0; i < count; i++) {
+        bool is_repeated = i > 0 && ids[i] == ids[i - 1];
+        const struct inode *inode = is_repeated ? NULL : tree_find(tree, ids[i]);
+        if (!inode || !is_in_scope(chooser, inode) || evict_is_protected(&store->evict, tree, &chooser->owner, inode))
+            continue;
+        if (inode_is_file(inode))
+            chooser->request_bytes += chooser->limit ? file_counts_value_bytes(inode) : inode_stored_bytes(inode);
+    }
 }
 
 /* Returns the memory of the growing file or unit. This walks the whole unit. */
@@ -71,9 +108,9 @@ static uint64_t growing_bytes(const struct chooser *chooser)
     const struct inode *top = tree_find(chooser->store->state.tree, chooser->growing_id);
     uint64_t bytes = 0;
     if (!top || !inode_is_dir(top))
-        return top ? inode_memory_bytes(top) : 0;
+        return top ? inode_total_bytes(top) : 0;
     for (const struct dentry *name = inode_dir_dentry(top); name; name = tree_next_in_subtree(top, name))
-        bytes += inode_memory_bytes(dentry_inode(name));
+        bytes += inode_total_bytes(dentry_inode(name));
     return bytes;
 }
 
@@ -94,41 +131,57 @@ static void record_displaced(const struct chooser *chooser, uint64_t freed)
     (void)radix_set(&eviction->displaced, &eviction->mem, growing->id, (void *)displaced);
 }
 
-/* Uses the counts from the clock hand's last pass, in which unlinked inodes are protected even if they are about to be
- * freed. */
+/* Returns store_size without the unlinked inodes whose queries will end soon. */
+static uint64_t size_after_queries(const struct store *store)
+{
+    return store_size(store) - (store_used(store) - store_used_after_queries(store));
+}
+
+/* Estimates is_too_large from the counts of the clock hand's last pass. In those, unlinked inodes are protected even if
+ * they are about to be freed. */
 static bool seems_too_large(const struct chooser *chooser)
 {
     const struct store *store = chooser->store;
-    const struct mem *mem = &store->state.tree->mem;
-    const struct inode *growing = chooser->growing_id ? tree_find(store->state.tree, chooser->growing_id) : NULL;
+    const struct tree *tree = store->state.tree;
+    const struct inode *growing = chooser->growing_id ? tree_find(tree, chooser->growing_id) : NULL;
     uint64_t limit = chooser->owner.memory_bytes_max, need = chooser->need->bytes, displaced = chooser->displaced_bytes;
+
     uint64_t protected =
         chooser->limit ? chooser->limit->hand.last.protected_bytes : evict_protected_bytes(&store->evict);
-    uint64_t freed_soon = chooser->limit ? 0 : mem->used - mem->retained - store_used_after_queries(store);
+    uint64_t allocated = tree->mem.used - tree->mem.retained + tree->cold.bytes;
+    uint64_t freed_soon = chooser->limit ? 0 : allocated - size_after_queries(store);
     uint64_t fixed = (protected > freed_soon ? protected - freed_soon : 0) + chooser->request_bytes;
     uint64_t evictable = limit > fixed ? limit - fixed : 0;
+
     if (displaced + need <= limit / SMALL_SHARE)
         return false;
     if (need > evictable)
         return true;
+
     /* A unit's files are not in request_ids, so `evictable` still includes the memory that they have displaced. */
     uint64_t others = growing && inode_is_dir(growing) ? evictable : evictable + displaced;
     return displaced && displaced + need > others / 100 * DISPLACED_PERCENT;
 }
 
+/* Returns whether the request needs more than eviction can free, or extends a file or unit that has displaced its share
+ * of the cache (eviction.h). It recounts the protected memory before it returns true. */
 static bool is_too_large(struct chooser *chooser)
 {
     struct store *store = chooser->store;
     uint64_t two_passes = 2 * (store->state.tree->inode_count + 1);
     struct dir_limit *limit = chooser->limit;
+
+    /* A limit has no counts before its hand's first pass, so a large request must measure it. */
     bool is_unmeasured = limit && !limit->hand.has_passed &&
                          chooser->displaced_bytes + chooser->need->bytes > limit->max_bytes / SMALL_SHARE;
     if (store->evict.policy == EVICT_NONE || !(is_unmeasured || seems_too_large(chooser)))
         return false;
+
     uint64_t bytes = chooser->growing_id ? growing_bytes(chooser) : 0;
     if (chooser->displaced_bytes > bytes) /* the file or unit has shrunk */
         chooser->displaced_bytes = bytes;
-    /* protected files may have been removed since they were counted */
+
+    /* Protected files may have been removed since they were counted. */
     if (limit && (is_unmeasured || limit->hand.last.protected_bytes))
         evict_scan_below(&store->evict, store->state.tree, &chooser->owner, tree_find(store->state.tree, limit->id),
                          &limit->hand, RECOUNT_STEPS_MAX);
@@ -162,15 +215,20 @@ static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
     struct store *store = chooser->store;
     int rc = 0;
     while (rc == 0 && steps > 0 && used_with_need(chooser) > goal) {
+        /* A victim that was detached frees its memory only when it is reaped. */
         if (store_reap(store, REMOVALS_PER_RECORD)) {
             steps -= chooser->need->slice_steps ? lower(steps, REMOVALS_PER_RECORD) : 0;
             continue;
         }
+
         if (is_too_large(chooser))
             return -EFBIG;
+
+        /* If there is no victim, dissolving an entry that is in use may provide one. */
         struct inode *victim = evict_next(&store->evict, store->state.tree, &chooser->owner, &steps);
         if (chooser_dissolve_blocked(chooser, !victim && steps > 0) && !victim)
             continue;
+
         if (victim) {
             chooser_probe_spared(chooser, victim);
             rc = victim_remove(store, victim, NULL);
@@ -214,6 +272,7 @@ static int evict_for(struct chooser *chooser, uint64_t used_before)
     return rc < 0 ? rc : evict_or_yield(chooser, used_before > ceiling ? used_before : ceiling);
 }
 
+/* Makes room for the need below the store's limit. It evicts only if freeing unreachable inodes is not enough. */
 static int free_memory(struct store *store, const struct memory_need *need)
 {
     struct eviction *eviction = &store->eviction;
@@ -222,31 +281,41 @@ static int free_memory(struct store *store, const struct memory_need *need)
     bool evicts = store->evict.policy != EVICT_NONE;
     if (need->bytes > limit)
         return evicts ? -EFBIG : -ENOSPC;
+
     eviction_end_draining_periods(store);
     chooser.reserved_bytes = lower(eviction_reserved_bytes(eviction, need->session), limit - need->bytes);
     uint64_t before = store_used_after_queries(store) + chooser.reserved_bytes;
+
     for (size_t freed = 0; used_with_need(&chooser) > limit && free_unreachable(store); freed += REMOVALS_PER_RECORD)
         if (need->slice_steps && freed > need->slice_steps)
             return -EINPROGRESS;
     uint64_t used = store_used_after_queries(store);
     if (used_with_need(&chooser) <= limit)
         return 0;
+
+    /* Even noeviction removes emptied directories, and must know which of them are in use. */
     if (evicts || store->state.tree->emptied.count)
         open_inodes_query(store);
+
     /* After a restart or a failover, locks and open files are unknown until their holders reconnect. */
     uint64_t grace_limit = limit + allowance_excess_bytes(store->options.memory_bytes_max, limit);
     if (evicts && used + need->bytes <= grace_limit && sessions_may_reclaim_any(&store->state.sessions))
         return 0;
+
+    /* A released lock may have made its file a candidate, and no effect reports that. */
     store->evict.exhausted &= store->locks.held >= eviction->locks_held;
     eviction->locks_held = store->locks.held;
-    analyze_request(&chooser);
+
+    analyze_request(&chooser, last_request_id(store));
     if (!evicts) {
         store->evict.exhausted = false; /* this search is short */
         return evict_until(&chooser, limit, UINT64_MAX) < 0 ? -ENOSPC : 0;
     }
+
+    uint64_t size = size_after_queries(store);
     int rc = evict_for(&chooser, before);
     if (chooser.growing_id)
-        record_displaced(&chooser, used > store_used_after_queries(store) ? used - store_used_after_queries(store) : 0);
+        record_displaced(&chooser, size - lower(size, size_after_queries(store)));
     return rc;
 }
 
@@ -310,47 +379,67 @@ static int search_below(struct chooser *chooser, uint64_t goal, uint64_t *steps,
     return rc;
 }
 
+/* Evicts a small batch beyond `goal`, so that not every small write runs twice. */
+static void evict_batch_below(struct chooser *chooser, uint64_t goal, uint64_t steps_left)
+{
+    struct dir_limit *limit = chooser->limit;
+    size_t limit_count = chooser->store->eviction.limit_charges.len / sizeof(struct limit_charge);
+    uint64_t steps = lower(steps_left, SHRINK_STEPS / limit_count); /* the request's limits share these steps */
+    uint64_t batch_bytes = lower(limit->max_bytes / BATCH_SHARE, BATCH_BYTES_MAX);
+    (void)evict_below(chooser, goal - lower(goal, batch_bytes), &steps);
+
+    /* A search that has run out of steps keeps its stage (evict_next_below). Start the next one at the first stage. */
+    limit->hand.fruitless_passes = 0;
+}
+
 /* Makes room for need->bytes below need->limit_id. A directory that is already above its limit only must not grow. */
-static int free_below(struct store *store, const struct memory_need *need, struct dir_limit *limit, bool *is_analyzed,
-                      uint64_t *steps)
+static int free_below(struct store *store, const struct memory_need *need, struct dir_limit *limit, uint64_t last_id,
+                      bool *is_analyzed, uint64_t *steps)
 {
     struct eviction *eviction = &store->eviction;
-    uint64_t before = dir_limit_used(store->state.tree, limit), max = limit->max_bytes, room = max - need->bytes;
+    uint64_t before = dir_limit_used(store->state.tree, limit), max = limit->max_bytes;
+    uint64_t room = max - need->bytes; /* the highest usage at which the need fits */
     uint64_t reserved = lower(eviction_reserved_below(eviction, limit->id, need->session), room);
     bool evicts = store->evict.policy != EVICT_NONE;
     if (before <= room - reserved)
         return 0;
+
     /* After a restart or a failover, locks and open files are unknown until their holders reconnect. */
     if (evicts && before <= room + max / GRACE_SHARE && sessions_may_reclaim_any(&store->state.sessions))
         return 0;
-    struct chooser chooser = chooser_of(store, need, limit);
+
     /* The analysis visits every key, and a request may charge many limits. A small charge needs only the sorted ids. */
-    if (!*is_analyzed || need->growing_id || need->bytes > max / SMALL_SHARE)
-        analyze_request(&chooser);
+    struct chooser chooser = chooser_of(store, need, limit);
+    bool is_small = need->bytes <= max / SMALL_SHARE;
+    if (!*is_analyzed || need->growing_id || !is_small)
+        analyze_request(&chooser, last_id);
     *is_analyzed = true;
     liveness_report(LIVENESS_ITEM_BYTES + eviction->request_ids.len);
-    uint64_t goal = evicts && before > max ? before - need->bytes : room - reserved;
+
     /* As in the store, a small write does not wait for a long search, and later writes continue that. */
-    bool may_exceed = evicts && need->bytes <= max / SMALL_SHARE && before + reserved <= room + max / SMALL_SHARE;
+    uint64_t goal = evicts && before > max ? before - need->bytes : room - reserved;
+    bool may_exceed = evicts && is_small && before + reserved <= room + max / SMALL_SHARE;
     uint64_t unlimited = UINT64_MAX;
-    int rc = is_too_large(&chooser) ? -EFBIG
-                                    : search_below(&chooser, goal, need->slice_steps || may_exceed ? steps : &unlimited,
-                                                   RETRY_STEPS_PER_MS);
+    uint64_t *search_steps = need->slice_steps || may_exceed ? steps : &unlimited;
+    int rc = is_too_large(&chooser) ? -EFBIG : search_below(&chooser, goal, search_steps, RETRY_STEPS_PER_MS);
+
+    /* If the hand has seen no candidate, there may be no victim at all. The write must then yield, or finish the search
+     * if it cannot yield. */
     if (!limit->hand.last.candidate_bytes && !limit->hand.current.candidate_bytes)
-        may_exceed = false; /* there may be no victim at all */
+        may_exceed = false;
     if (rc == -EINPROGRESS && !may_exceed && !need->slice_steps)
         rc = search_below(&chooser, goal, &unlimited, RETRY_STEPS_PER_MS);
-    if (rc == -EINPROGRESS && may_exceed) {
+
+    if (rc == -EINPROGRESS && may_exceed)
         rc = 0;
-    } else if (rc == 0 && evicts) {
-        uint64_t batch_steps =
-            lower(*steps, SHRINK_STEPS / (eviction->limit_charges.len / sizeof(struct limit_charge)));
-        (void)evict_below(&chooser, goal - lower(goal, lower(max / BATCH_SHARE, BATCH_BYTES_MAX)), &batch_steps);
-        limit->hand.fruitless_passes = 0;
-    }
+    else if (rc == 0 && evicts)
+        evict_batch_below(&chooser, goal, *steps);
+
     uint64_t used = dir_limit_used(store->state.tree, limit);
     if (chooser.growing_id)
         record_displaced(&chooser, before - used);
+
+    /* The first write that yields keeps the room that it has freed, so that other writes cannot starve it. */
     if (rc == -EINPROGRESS && (!eviction->reserved_for || eviction->reserved_for == need->session)) {
         eviction->reserved_for = need->session;
         eviction->reserved_charge = (struct limit_charge){limit->id, max - lower(max, used)};
@@ -358,28 +447,37 @@ static int free_below(struct store *store, const struct memory_need *need, struc
     return rc != -EINPROGRESS && used <= room ? 0 : rc; /* a reservation never makes a write fail */
 }
 
-/* The first pass evicts nothing, and finds a charge that can never fit. */
+/* Makes room below every limit that the request charges. See eviction_free_memory for the results. */
 static int free_below_limits(struct store *store, struct memory_need *need)
 {
     const struct limit_charge *sums = (const struct limit_charge *)store->eviction.limit_charges.data;
     size_t count = store->eviction.limit_charges.len / sizeof *sums;
     uint64_t largest = 0, steps = (need->slice_steps ? need->slice_steps : REQUEST_STEPS) + count * STEPS_PER_LIMIT;
+    uint64_t last_id = last_request_id(store);
     bool is_analyzed = false;
+
+    /* Expired files are removed before any victim, as in the store. */
     for (size_t freed = 0; freed < REQUEST_STEPS && store_has_expired(store); freed += REMOVALS_PER_RECORD)
         store_expire(store, REMOVALS_PER_RECORD);
+
+    /* The first pass evicts nothing, so that a charge that can never fit fails before any file is lost. */
     for (size_t i = 0; i < 2 * count; i++) {
         struct dir_limit *limit = radix_find(&store->state.tree->limits, sums[i % count].limit_id);
         if (!limit || dir_limit_is_removed(store->state.tree, limit)) /* its directory has just expired */
             continue;
+
         need->limit_id = limit->id;
         need->bytes = sums[i % count].bytes;
         largest = need->bytes > largest ? need->bytes : largest;
-        int rc = need->bytes > limit->max_bytes ? -EFBIG
-                 : i < count                    ? 0
-                                                : free_below(store, need, limit, &is_analyzed, &steps);
+        if (need->bytes > limit->max_bytes)
+            return -EFBIG;
+
+        bool is_first_pass = i < count;
+        int rc = is_first_pass ? 0 : free_below(store, need, limit, last_id, &is_analyzed, &steps);
         if (rc < 0)
             return rc;
     }
+
     need->bytes = largest;
     return 0;
 }
@@ -468,19 +566,24 @@ int eviction_free_memory(struct store *store, struct memory_need *need)
     entries_dissolve_around_configured(store);
     if (need->limit_id)
         return free_below_limits(store, need);
+
     store_release_overdue(store);
     int rc = free_memory(store, need);
     if (rc == 0 && must_wait_for_queries(store, need)) {
         need->lease_client->inuse.paused_ms = clock_mono_ms(store->options.clock);
         rc = -EINPROGRESS;
     }
+
+    /* The first write that yields keeps the memory that it has freed, so that other writes cannot starve it. */
     uint64_t limit = store_limit(store), free_bytes = limit - lower(limit, store_used(store));
     if (rc == -EINPROGRESS && (!eviction->reserved_for || eviction->reserved_for == need->session)) {
         eviction->reserved_for = need->session;
         eviction->reserved_bytes = free_bytes;
     }
+
     /* A reservation makes a write evict or yield, but never fail. */
-    return rc < 0 && rc != -EINPROGRESS && eviction->reserved_bytes && need->bytes <= free_bytes ? 0 : rc;
+    bool has_failed = rc < 0 && rc != -EINPROGRESS;
+    return has_failed && eviction->reserved_bytes && need->bytes <= free_bytes ? 0 : rc;
 }
 
 /* store_used discounts victims that mounts still hold only up to a share of the limit, which may now be far smaller
@@ -489,27 +592,37 @@ static bool is_over_limit_without_victims(const struct store *store)
 {
     const struct mem *mem = &store->state.tree->mem;
     uint64_t queried = store->coherence ? store->coherence->inuse_queries.bytes : 0;
-    return mem->used - mem->retained > store_limit(store) + queried + eviction_draining_bytes(&store->eviction);
+    uint64_t used = mem->used - mem->retained + (store->tier ? store_tier_excess_bytes(store) : 0);
+    return used > store_limit(store) + queried + eviction_draining_bytes(&store->eviction);
 }
 
 int eviction_shrink(struct store *store)
 {
     if (store->evict.policy == EVICT_NONE)
         return 0;
+
     /* After a restart or a failover, locks and open files are unknown until their holders reconnect. */
     if (sessions_may_reclaim_any(&store->state.sessions))
         return -EAGAIN;
+
+    /* If only held victims exceed the limit, the mounts will release them, so no more eviction is needed. */
     eviction_end_draining_periods(store);
     if (!is_over_limit_without_victims(store))
         return store_used(store) > store_limit(store) ? -EAGAIN : 0;
+
     if (free_unreachable(store))
         return -EINPROGRESS;
+    if (store_awaits_uploads(store, 0))
+        return -EAGAIN;
+
     open_inodes_query(store);
     const struct memory_need nothing = {0};
     struct chooser chooser = chooser_of(store, &nothing, NULL);
     uint64_t steps = SHRINK_STEPS;
     store->eviction.request_ids.len = 0;
     store->evict.exhausted = false;
+
+    /* A detached victim ends the batch, because its memory counts as used until the next call has reaped it. */
     while (steps > 0 && !store_is_reaping(store) && is_over_limit_without_victims(store)) {
         struct inode *victim = evict_next(&store->evict, store->state.tree, &chooser.owner, &steps);
         if (chooser_dissolve_blocked(&chooser, !victim && steps > 0) && !victim)
@@ -520,6 +633,7 @@ int eviction_shrink(struct store *store)
             return 0;
         store->eviction.fruitless_steps = victim ? 0 : store->eviction.fruitless_steps + SHRINK_STEPS;
     }
+
     /* Only an uninterrupted search sets `exhausted`, so a long one without a victim also ends the shrinking. */
     if (store->eviction.fruitless_steps <= FRUITLESS_PASSES * store->state.tree->inode_count + REQUEST_STEPS)
         return -EINPROGRESS;

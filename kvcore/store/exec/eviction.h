@@ -133,6 +133,9 @@ int eviction_shrink_limits(struct store *store);
 /* Evicts what a script has written beyond a limit. Call this before a write if eviction.overdrawn is not empty. */
 void eviction_repay_overdraft(struct store *store);
 
+/* Returns store_capacity, plus the allowance for an import. */
+uint64_t eviction_capacity(const struct store *store);
+
 /* Returns how much eviction is known to be able to free in the store or, if `limit` is not NULL, below that limit. */
 uint64_t eviction_evictable_bytes(const struct store *store, const struct dir_limit *limit);
 /* Returns the limit at or above the inode that has the fewest free and evictable bytes, and stores that sum. Returns

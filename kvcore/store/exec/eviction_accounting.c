@@ -45,11 +45,17 @@ static void begin_draining(struct store *store, uint64_t id)
 void eviction_after_effect(struct store *store, const struct effect *effect, bool by_store)
 {
     struct eviction *eviction = &store->eviction;
+
+    /* What a file or unit has displaced is tracked until its inode is freed. */
     uint64_t removed = effect->kind == EFFECT_RELEASE ? effect->id : effect->ret_other;
     if (removed && eviction->displaced.count && !tree_find(store->state.tree, removed))
         radix_remove(&eviction->displaced, &eviction->mem, removed);
+
+    /* A change of contents or attributes makes no new candidate. Any other effect may. */
     if (effect->kind != EFFECT_WRITE && effect->kind != EFFECT_SET && effect->kind != EFFECT_ATTR)
         store->evict.exhausted = false;
+
+    /* A victim that the embedded mount still holds does not count as used memory for up to two draining periods. */
     if (effect->kind == EFFECT_CREATE)
         evict_record_create(&store->evict, store->state.tree, effect->ret_inode);
     else if (effect->ret_held && by_store && store->holder && store->evict.policy != EVICT_NONE)
@@ -60,6 +66,11 @@ void eviction_after_effect(struct store *store, const struct effect *effect, boo
 }
 
 /* --- evictable memory --- */
+
+uint64_t eviction_capacity(const struct store *store)
+{
+    return store->tier ? store_capacity(store) : store_limit(store);
+}
 
 enum { WALK_NAMES_MAX = 4096 }; /* for each statfs */
 
@@ -79,14 +90,19 @@ static void sum_protected(struct protection_walk *walk, const struct inode *dir)
     struct file_counts counts = file_counts_of(dir);
     uint64_t left = file_counts_bytes(tree, dir);
     bool has_persistent = walk->store->evict.policy == EVICT_TTL && counts.expiring < counts.files;
-    bool may_have_settings = tree->has_settings && inode_nlink(dir) > 2;
+    bool may_have_settings = tree->has_settings && inode_nlink(dir) > 2; /* only subdirectories can have any */
     bool is_never = name && dir_policy_name_scope(tree, name, &unit) == SCOPE_NEVER;
-    if ((has_persistent && !counts.expiring) || (is_never && !(dir == walk->top && may_have_settings))) {
+
+    /* A subdirectory can override `never`, but the walk searches for that only from its top. */
+    bool is_all_persistent = has_persistent && !counts.expiring;
+    bool is_all_never = is_never && !(dir == walk->top && may_have_settings);
+    if (is_all_persistent || is_all_never) {
         walk->protected_bytes += left + file_counts_charge(dir);
         return;
     }
     if (!has_persistent && !may_have_settings)
         return;
+
     for (; name && walk->visited < WALK_NAMES_MAX; name = dir_next(inode_dir(dir), name)) {
         const struct inode *inode = dentry_inode(name);
         walk->visited++;
@@ -108,7 +124,7 @@ uint64_t eviction_evictable_bytes(const struct store *store, const struct dir_li
     if (store->evict.policy == EVICT_NONE)
         return 0;
     file_counts_apply_deferred(tree);
-    uint64_t charges = file_counts_bytes(tree, walk.top), used = limit ? charges : store_used(store);
+    uint64_t charges = file_counts_bytes(tree, walk.top), used = limit ? charges : store_size(store);
     if (!charges)
         return 0;
     sum_protected(&walk, walk.top);

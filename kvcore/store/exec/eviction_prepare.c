@@ -28,29 +28,34 @@ static void record_first_fill(struct store *store)
 {
     const struct tree *tree = store->state.tree;
     struct eviction *eviction = &store->eviction;
-    uint64_t bytes = tree->mem.used, files = inode_dir_part(tree->root)->below.files;
+    uint64_t bytes = tree->mem.used + tree->cold.bytes, files = inode_dir_part(tree->root)->below.files;
     bool is_cleared = files < eviction->filled_files / CLEARED_SHARE && bytes < eviction->filled_bytes / CLEARED_SHARE;
     if (bytes > eviction->filled_bytes)
-        lrulfu_record_turnover(&store->evict.lrulfu, tree, bytes - eviction->filled_bytes,
-                               store->options.memory_bytes_max);
+        lrulfu_record_turnover(&store->evict.lrulfu, tree, bytes - eviction->filled_bytes, store_capacity(store));
     eviction->filled_bytes = is_cleared ? bytes : MAX(eviction->filled_bytes, bytes);
     eviction->filled_files = is_cleared ? files : MAX(eviction->filled_files, files);
 }
 
+/* Advances the store's clock hand, without evicting, in proportion to the growth beyond half of its capacity. */
 static void prepare_store(struct store *store)
 {
     struct eviction *eviction = &store->eviction;
     const struct tree *tree = store->state.tree;
-    uint64_t limit = store->options.memory_bytes_max, pass_bytes = limit / EVICT_STEPS_PER_VICTIM + 1;
-    if (tree->mem.used <= limit / 2 && !eviction->peak_bytes)
+    uint64_t limit = store_capacity(store), pass_bytes = limit / EVICT_STEPS_PER_VICTIM + 1;
+    if (tree->mem.used + tree->cold.bytes <= limit / 2 && !eviction->peak_bytes)
         return;
-    uint64_t grown_bytes = measure_growth(&eviction->peak_bytes, store_used(store), limit);
+
+    /* Even noeviction removes emptied directories, and must know which of them are in use. */
+    uint64_t grown_bytes = measure_growth(&eviction->peak_bytes, store_size(store), limit);
     if (grown_bytes && (store->evict.policy != EVICT_NONE || tree->emptied.count))
         open_inodes_query(store);
     if (store->evict.policy == EVICT_NONE)
         return;
+
     if (grown_bytes && eviction->scan_steps < tree->inode_count) /* same pace as eviction in a full store */
         eviction->scan_steps += (uint64_t)((double)grown_bytes / (double)pass_bytes * (double)tree->inode_count) + 1;
+
+    /* One write takes only a few of the steps that are due, and leaves the rest to later writes. */
     uint64_t steps = eviction->scan_steps < SCAN_STEPS_MAX ? eviction->scan_steps : SCAN_STEPS_MAX;
     if (steps == 0)
         return;

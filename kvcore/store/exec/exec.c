@@ -198,11 +198,16 @@ int exec_apply(struct exec *exec, struct effect *effect)
     struct exporter *exporter = exec->store->runtime.exporter;
     if (exec->store->role.is_replica)
         return KV_READONLY;
+    if (exec->tree->cold.read_error) /* the request has read zeros in place of absent bytes */
+        return exec->tree->cold.read_error;
+
+    /* A pinned directory must keep its key. A migration only moves the directory between shards. */
     if ((exec->tree->spreads || exec->store->state.ownership.pin_count) && !(effect->flags & EFFECT_MIGRATING)) {
         const struct inode *pinned = pinned_victim(exec, effect);
         if (pinned)
             return exec_reject_pinned(exec, pinned);
     }
+
     if (exporter)
         export_before(exporter, effect);
     int rc = state_apply(&exec->store->state, effect);
@@ -210,11 +215,13 @@ int exec_apply(struct exec *exec, struct effect *effect)
         return rc;
     if (exporter)
         export_after(exporter, effect);
+
     exec->changed = exec->has_effects = true;
     exec->effect_bytes += EFFECT_BASE_BYTES + effect->name.len + effect->value.len;
     exec->held = effect->ret_held ? effect->ret_held : exec->held;
     effect->cached_inode = effect->cached_dir = NULL; /* the effect may have moved or freed the inode */
     effect->cached_dentry = NULL;
+
     eviction_after_effect(exec->store, effect, !exec->session);
     if (exec->wants_post_op_attrs && exec->session)
         post_op_attrs_collect(&exec->store->post_op_attrs, effect);

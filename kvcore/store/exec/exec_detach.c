@@ -87,18 +87,22 @@ static int reap_one(struct exec *exec)
     struct inode *dir = store->reaper.dir ? tree_find(exec->tree, store->reaper.dir) : NULL;
     if (!dir && radix_next(&store->reaper.detached, 0, &id))
         dir = tree_find(exec->tree, id);
+
+    /* Descend to a file or an empty directory, because RMDIR cannot remove a directory with entries. */
     while ((first = dir_next(inode_dir(dir), NULL))) {
         struct inode *inode = dentry_inode(first);
         store->reaper.dir = dir->id;
         if (!inode_is_dir(inode) || dir_count(inode_dir(inode)) == 0) {
-            bool expired =
-                inode_has_expired(inode, exec->expiry_now_ns) && (inode_is_dir(inode) || inode_nlink(inode) == 1);
+            bool is_last_name = inode_is_dir(inode) || inode_nlink(inode) == 1;
+            bool expired = inode_has_expired(inode, exec->expiry_now_ns) && is_last_name;
             int rc = exec_remove_name(exec, first, inode_is_dir(inode) ? EFFECT_RMDIR : EFFECT_UNLINK, 0);
             store->stats.expired += rc == 0 && expired;
             return rc < 0 ? rc : 1;
         }
         dir = inode;
     }
+
+    /* The directory is empty, so the next call removes it from its parent. The top has no name, and is released. */
     const struct dentry *up = inode_dir_dentry(dir);
     store->reaper.dir = up ? up->dir->id : 0;
     if (!up)

@@ -243,8 +243,12 @@ static bool holder_wants(const struct exec *exec, const struct effect *effect)
 {
     struct store_holder *holder = exec->store->holder;
     bool renames = effect->kind == EFFECT_RENAME;
-    if (!holder || holder->session == exec->session || effect->flags & EFFECT_EXCHANGE)
-        return false;
+    if (!holder || holder->session == exec->session)
+        return false; /* the mount's own requests have the option `hold` */
+    if (effect->flags & EFFECT_EXCHANGE)
+        return false; /* both inodes keep a name */
+
+    /* A rename removes the name of the inode that it replaces. */
     struct inode *dir = tree_find(exec->tree, renames ? effect->to_dir : effect->dir);
     struct inode *inode = dir && inode_is_dir(dir) ? tree_lookup(dir, renames ? effect->to_name : effect->name) : NULL;
     return inode && (inode_is_dir(inode) || inode_nlink(inode) == 1) && holder->wants(holder, inode->id);
@@ -263,9 +267,10 @@ static bool may_be_open_elsewhere(const struct exec *exec, const struct effect *
 /* Makes the store hold the inode until every mount has reported whether it is in use. */
 static int add_to_query(struct exec *exec, const struct inode *inode)
 {
-    uint64_t id = inode->id, bytes = inode_stored_bytes(inode) + INODE_BYTES;
+    uint64_t id = inode->id, cold_bytes = inode_cold_bytes(inode);
+    uint64_t bytes = inode_stored_bytes(inode) - cold_bytes + INODE_BYTES;
     int rc = exec_hold(exec, NULL, id);
-    if (rc == 0 && (rc = coherence_add_unlinked(exec->store->coherence, id, bytes)) < 0)
+    if (rc == 0 && (rc = coherence_add_unlinked(exec->store->coherence, id, bytes, cold_bytes)) < 0)
         exec_drop_hold(exec, id);
     return rc;
 }
@@ -306,19 +311,28 @@ static void clear_flags_if_empty(struct exec *exec, uint64_t dir_id)
 
 int exec_remove(struct exec *exec, struct effect *effect)
 {
-    bool kept = holder_wants(exec, effect) && !(effect->flags & EFFECT_HOLD),
-         queries = may_be_open_elsewhere(exec, effect);
-    effect->flags |= kept || queries ? EFFECT_HOLD : 0;
-    bool saves_key = exec->store->users && !(effect->flags & EFFECT_MIGRATING) &&
-                     (effect->flags & EFFECT_HOLD || effect->kind == EFFECT_DETACH);
+    /* Without EFFECT_HOLD, the inode is freed with its last name, although a mount may have it open. */
+    bool holds_for_embedded = holder_wants(exec, effect);
+    bool queries_mounts = may_be_open_elsewhere(exec, effect);
+    if (holds_for_embedded || queries_mounts)
+        effect->flags |= EFFECT_HOLD;
+
+    /* A user's permission on an unlinked inode follows from its last key. */
+    bool may_outlive_name = effect->flags & EFFECT_HOLD || effect->kind == EFFECT_DETACH;
+    bool saves_key = exec->store->users && !(effect->flags & EFFECT_MIGRATING) && may_outlive_name;
     int rc = saves_key ? apply_saving_key(exec, effect) : exec_apply(exec, effect);
-    if (rc == 0 && kept && effect->ret_held)
+    if (rc != 0)
+        return rc;
+
+    if (holds_for_embedded && effect->ret_held)
         (void)exec_hold(exec, exec->store->holder->session, effect->ret_held);
-    if (rc == 0 && queries && effect->ret_held)
+    if (queries_mounts && effect->ret_held)
         query_mounts(exec, effect->ret_held);
-    if (rc == 0 && exec->request && !(effect->flags & (EFFECT_EVICTED | EFFECT_EXPIRED | EFFECT_MIGRATING)))
+
+    bool is_by_client = exec->request && !(effect->flags & (EFFECT_EVICTED | EFFECT_EXPIRED | EFFECT_MIGRATING));
+    if (is_by_client)
         clear_flags_if_empty(exec, effect->dir);
-    return rc;
+    return 0;
 }
 
 /* Copies the name, because the sinks read it after the dentry is freed. */
@@ -394,6 +408,8 @@ int exec_KEEP(struct exec *exec)
     if (!coherence || !session->lease_client.inuse.joined)
         return kv_reply_fail(exec->reply, -EINVAL,
                              "keep: only a resumable session with leases receives in-use queries; see hello");
+
+    /* Only the last part of a reply has the query's number. The earlier parts have 0. */
     bool is_resent =
         request->ticket ? request->ticket <= session->lease_client.inuse.last_replied : record_partial_keep(exec);
     for (size_t i = 0; i < request->inode_count; i++) {
@@ -401,13 +417,15 @@ int exec_KEEP(struct exec *exec)
         const struct kv_ref *ref = &request->inodes[i];
         if (is_resent && radix_find(&session->held, ref->id))
             continue;
+
         const struct inode *inode = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
-        int rc = holds_of(inode) && inode_nlink(inode) == 0 && exec_is_visible(exec, inode)
-                     ? exec_reclaim_hold(exec, session, inode)
-                     : 0;
+        bool may_hold = holds_of(inode) && inode_nlink(inode) == 0 && exec_is_visible(exec, inode);
+        int rc = may_hold ? exec_reclaim_hold(exec, session, inode) : 0;
         if (rc < 0)
             return rc;
     }
+
+    /* The reply is recorded last, because the store may then drop its own holds. */
     if (inuse_queries_record_reply(&coherence->inuse_queries, &session->lease_client.inuse, request->ticket) < 0)
         return kv_reply_fail(exec->reply, -EINVAL, "keep: there is no in-use query with number %llu",
                              (unsigned long long)request->ticket);

@@ -66,7 +66,7 @@ void open_inodes_query_for_limits(struct store *store)
 
 void open_inodes_refresh(struct store *store)
 {
-    uint64_t max = store->options.memory_bytes_max;
+    uint64_t max = store->tier ? store_limit(store) : store->options.memory_bytes_max;
     bool may_evict_soon =
         store->evict.policy != EVICT_NONE && (store->state.tree->limits.count || store_used(store) + BURST_BYTES > max);
     if (may_evict_soon || store_used(store) > max - max / 8)
@@ -174,6 +174,7 @@ static uint64_t id_of(const struct exec *exec, const struct kv_ref *ref)
     return dir->id;
 }
 
+/* Replaces the session's report of the inodes that its programs use. */
 int exec_INUSE(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -185,11 +186,15 @@ int exec_INUSE(struct exec *exec)
         return kv_reply_fail(exec->reply, -EINVAL, "inuse: only a session with leases can report; see hello");
     if (request->inode_count > OPEN_INODES_MAX)
         return kv_reply_fail(exec->reply, -E2BIG, "inuse: a report has at most %u inodes", OPEN_INODES_MAX);
+
+    /* Even an empty report ends the wait for this session, and shows that it understands queries. */
     if (!report->received)
         LIST_INSERT_HEAD(&open->reports, report, list);
     report->received = true;
     report->received_ms = clock_mono_ms(store->options.clock);
     set_awaited(open, report, false);
+
+    /* Inodes beyond the limit for all sessions are ignored, and so stay unprotected. */
     clear_ids(open, report);
     for (size_t i = 0; i < request->inode_count && open->total < OPEN_INODES_TOTAL_MAX; i++) {
         liveness_report(LIVENESS_ITEM_BYTES);

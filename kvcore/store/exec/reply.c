@@ -102,12 +102,16 @@ static void add_tree_size(const struct exec *exec, const struct inode *dir, stru
                                             .kib = (uint32_t)MIN(kib, UINT32_MAX)};
 }
 
+/* Fills the attributes as the request's session may see them. An expired inode looks like a removed one: it has no
+ * links and no expiry time. */
 void exec_fill_attr(const struct exec *exec, const struct inode *inode, struct kv_attr *ret_attr)
 {
     const struct inode_ext *ext = inode_ext(inode);
     const struct inode_attrs attrs = inode_attrs(inode);
     bool expires = inode->flags & INODE_EXPIRES && !inode_has_expired(inode, exec->expiry_now_ns);
     bool device = S_ISBLK(inode->mode) || S_ISCHR(inode->mode);
+
+    /* The tree stores an expiry time on the expiry clock, but clients get it on the wall clock. */
     *ret_attr = (struct kv_attr){
         .id = inode->id,
         .version = inode->version,
@@ -132,6 +136,7 @@ void exec_fill_attr(const struct exec *exec, const struct inode *inode, struct k
     if (inode_is_dir(inode) && shows_tree_size(exec, inode))
         add_tree_size(exec, inode, ret_attr);
 
+    /* Filter only now, because the link count and the subtree's size set above would reveal hidden entries. */
     bool is_traverse_only = exec->user && inode_is_dir(inode) && dir_filter_attr(exec, inode, ret_attr);
     if (!ret_attr->no_xattrs && exec->session && exec->session->lease_client.supports_xattr_digests)
         ret_attr->xattr_digest = shown_xattrs_digest(exec->store, inode, is_traverse_only);
@@ -191,7 +196,7 @@ int exec_reply_value(struct exec *exec, const struct inode *inode, uint64_t offs
         return kv_reply_fail(exec->reply, -EFBIG,
                              "%s: %llu bytes exceed the message limit of %u; read the value in pieces",
                              kv_op_info(exec->request->op)->name, (unsigned long long)length, READ_BYTES_MAX);
-    size_t max = 2 * ((size_t)(length / CHUNK_BYTES) + 2); /* data and zero padding for each chunk */
+    size_t max = tree_value_pieces_max(inode, offset, length);
     struct bytes *pieces = scratch(exec, max * sizeof *pieces);
     if (!pieces)
         return -ENOMEM;

@@ -40,7 +40,8 @@ static bool is_used_by_stat(const struct exec *exec, const struct inode *inode)
     return entries_scope(exec->store, inode, &unit) == SCOPE_DEFAULT;
 }
 
-/* A mount reports reads from its caches with `exists` or a `stat` without `peek`, but never by key. */
+/* Returns whether the request is no use of the inode for eviction, so that listing a cache does not keep it all. A
+ * mount reports reads from its caches with `exists` or a `stat` without `peek`, but never by key. */
 static bool only_observes(const struct exec *exec, const struct inode *inode)
 {
     const struct kv_request *request = exec->request;
@@ -49,8 +50,10 @@ static bool only_observes(const struct exec *exec, const struct inode *inode)
     case KV_OP_LOCKS:
     case KV_OP_TTL:
         return true;
+
     case KV_OP_STAT:
         return request->inode.kind == KV_REF_KEY || (request->options & KV_OPT_PEEK && !is_used_by_stat(exec, inode));
+
     case KV_OP_LS:
     case KV_OP_READDIR:
     case KV_OP_DIRKEY:
@@ -58,10 +61,13 @@ static bool only_observes(const struct exec *exec, const struct inode *inode)
     case KV_OP_XATTRS:
     case KV_OP_LISTXATTR:
         return request->inode.kind == KV_REF_KEY || !is_used_by_stat(exec, inode);
+
     case KV_OP_READLINK: /* find(1) and backups read every symlink */
         return !is_used_by_stat(exec, inode);
+
     case KV_OP_EXISTS:
         return request->inodes[0].kind == KV_REF_KEY;
+
     default:
         return request->options & KV_OPT_PEEK || exec->only_inspects;
     }
@@ -108,16 +114,21 @@ static bool shows_miss(const struct kv_request *request)
 /* Records a read and a use of the inode that was found, or otherwise of its directory. */
 static void record_lookup(struct exec *exec, struct lookup_result *lookup)
 {
-    if (lookup->expired && !lookup->rest.len &&
-        exec_outlives_ttl(exec, lookup->expired)) { /* the expiry timer is about to extend its time to live */
+    /* A locked file below user.kv.default-ttl stays visible: the expiry timer is about to extend its time to live. */
+    if (lookup->expired && !lookup->rest.len && exec_outlives_ttl(exec, lookup->expired)) {
         lookup->inode = lookup->expired;
         lookup->expired = NULL;
     }
+
     record_read(exec, lookup);
+
+    /* A stat by name comes from a mount, whose program is about to read the entry. */
     if (exec->tree->has_entries && lookup->inode && exec->request->op == KV_OP_STAT &&
         exec->request->inode.kind == KV_REF_NAME)
         entries_record_stat(exec, lookup->inode);
     record_use(exec, lookup->inode ? lookup->inode : lookup->dir, false);
+
+    /* More memory would not have prevented the miss of an expired key. */
     if (!lookup->inode && !lookup->expired && shows_miss(exec->request))
         ghosts_record_miss(&exec->store->ghosts, exec->tree, lookup);
 }
@@ -192,19 +203,25 @@ static bool lookup_in_last_parent(struct exec *exec, struct bytes key, bool foll
         return false;
     }
     if (key.len > KEY_BYTES_MAX || name_check(name, NULL) < 0)
-        return false;
+        return false; /* lookup_key reports the error */
+
+    /* The parent is looked up only for its second key, so that keys with different parents cost no extra walk. */
     if (!last->dir) {
         if (key_check(parent, NULL) < 0 || walk_key(exec, parent, true, lookup) < 0 || !lookup->inode ||
             !inode_is_dir(lookup->inode))
             return false;
+
         const struct spread_dir *spread = tree_spread_of(exec->tree, lookup->inode);
         if (spread && !bytes_equal(spread->key, parent)) /* reached through a symlink: no slot has been checked */
             return false;
+
         /* the path had a symlink: see record_read */
         if (lookup->name.data + lookup->name.len != parent.data + parent.len)
             exec_record_read_all(exec);
         last->dir = lookup->inode;
     }
+
+    /* Only a walk can follow a symlink. */
     lookup_at(exec, last->dir, name, lookup);
     return !(follow && lookup->inode && S_ISLNK(lookup->inode->mode));
 }
@@ -243,21 +260,25 @@ static int redirect_symlink(struct exec *exec, const struct lookup_result *looku
     return exec->reply->error;
 }
 
+/* Implements exec_lookup for a key. It validates and walks the key only if no earlier result applies. */
 static int lookup_key(struct exec *exec, struct bytes key, bool follow, struct lookup_result *ret_lookup)
 {
-    const char *reason;
+    /* The batch has the keys of pipelined requests with one key each, or those of a Redis command. */
     bool has_many = exec->request->inode_count > 1;
-    if (((!has_many || kv_op_is_resp(exec->request->op)) &&
-         walk_batch_find(&exec->tree->batch, key, exec->expiry_now_ns, ret_lookup)) ||
-        (has_many && lookup_in_last_parent(exec, key, follow, ret_lookup))) {
+    bool may_be_in_batch = !has_many || kv_op_is_resp(exec->request->op);
+    bool is_found = may_be_in_batch && walk_batch_find(&exec->tree->batch, key, exec->expiry_now_ns, ret_lookup);
+    if (is_found || (has_many && lookup_in_last_parent(exec, key, follow, ret_lookup))) {
         record_lookup(exec, ret_lookup);
         return 0;
     }
-    int rc = key.len ? key_check(key, &reason) : 0;
+
+    const char *reason;
+    int rc = key.len ? key_check(key, &reason) : 0; /* the empty key is the root */
     if (rc < 0)
         return reject_name(exec, "key", key, rc, reason);
+
     rc = walk_key(exec, key, follow, ret_lookup);
-    if (rc < 0)
+    if (rc < 0) /* no inode's version bounds the write that has caused the error */
         exec_record_read_all(exec);
     if (rc == KV_DETOUR)
         return redirect_symlink(exec, ret_lookup);
@@ -342,6 +363,8 @@ int exec_check_key(struct exec *exec, const struct lookup_result *lookup)
                              "%s: the key " CONTROL_DIR_NAME " is reserved for the mounts' control files",
                              kv_op_info(exec->request->op)->name);
     if (tree_key_fits(exec->tree, lookup->dir, lookup->name))
+        return 0;
+    if (exec->request->options & KV_OPT_LONG) /* a load restores a key that a rename had made too long */
         return 0;
     return kv_reply_fail(exec->reply, -ENAMETOOLONG, "%s: the key would be longer than %d bytes",
                          kv_op_info(exec->request->op)->name, KEY_BYTES_MAX);
@@ -456,17 +479,23 @@ int exec_create(struct exec *exec, struct lookup_result *lookup, uint32_t type, 
 {
     if (!lookup->dir) /* a reference by id, or the root: the inode exists */
         return -EEXIST;
+
+    /* Admission precedes the first effect, so that the handler can run again after an eviction. */
     int rc = exec_check_key(exec, lookup);
     if (rc == 0 && exec_is_charging(exec))
         exec_charge_create(exec, lookup, type, value.len);
     if (rc == 0)
         rc = exec_admit(exec, exec->is_admitted ? 0 : exec_create_cost(exec, lookup, type, value.len));
-    if (rc == 0)
-        rc = exec_remove_expired(exec, lookup);
+    if (rc != 0)
+        return rc;
+
+    /* An expired inode may still have the name, or that of the first missing parent. */
+    rc = exec_remove_expired(exec, lookup);
     while (rc == 0 && lookup->rest.len)
         rc = exec_make_parent(exec, lookup);
     if (rc < 0)
         return rc;
+
     struct effect effect;
     init_create(&effect, exec, lookup->dir, lookup->name, type, default_mode);
     effect.value = value;
@@ -474,11 +503,16 @@ int exec_create(struct exec *exec, struct lookup_result *lookup, uint32_t type, 
     effect.cached_dir = lookup->dir;
     effect.will_expire = exec->sets_expiry || exec->request->options & KV_OPT_TTL;
     rc = create(exec, lookup->dir, &effect, ret_inode);
-    if (rc == 0 && type == S_IFDIR)
+    if (rc < 0)
+        return rc;
+
+    if (type == S_IFDIR)
         entries_after_mkdir(exec, *ret_inode);
-    if (rc == 0 && exec->tree->has_entries)
+    if (exec->tree->has_entries)
         entries_after_add(exec, lookup->dir);
-    return rc < 0 || exec->request->options & KV_OPT_TTL ? rc : exec_renew_ttl(exec, ret_inode);
+
+    /* The request's own time to live, which its handler sets, overrides the directory's default. */
+    return exec->request->options & KV_OPT_TTL ? 0 : exec_renew_ttl(exec, ret_inode);
 }
 
 int exec_create_unnamed(struct exec *exec, struct inode *dir, struct inode **ret_inode)

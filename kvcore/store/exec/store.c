@@ -1,6 +1,7 @@
 #include "kvcore/store/exec/store.h"
 
 #include "kvcore/store/exec/allowance.h"
+#include "kvcore/store/exec/store_tier.h"
 
 static uint64_t lower(uint64_t a, uint64_t b) { return a < b ? a : b; }
 
@@ -14,13 +15,17 @@ static uint64_t used_without_unlinked(const struct store *store, uint64_t querie
     return used - lower(used, queried > draining ? queried : draining);
 }
 
-uint64_t store_used(const struct store *store)
+uint64_t store_memory_used(const struct store *store)
 {
     uint64_t queried = store->coherence ? store->coherence->inuse_queries.bytes : 0;
     if (queried)
         queried = lower(queried, store_unlinked_allowance(store));
     return used_without_unlinked(store, queried);
 }
+
+static uint64_t bucket_excess(const struct store *store) { return store->tier ? store_tier_excess_bytes(store) : 0; }
+
+uint64_t store_used(const struct store *store) { return store_memory_used(store) + bucket_excess(store); }
 
 uint64_t store_used_after_queries(const struct store *store)
 {
@@ -31,17 +36,46 @@ uint64_t store_used_after_queries(const struct store *store)
     if (store->evict.policy == EVICT_NONE &&
         clock_mono_ms(store->options.clock) - oldest->since_ms >= INUSE_SHORT_TIMEOUT_MS)
         return store_used(store);
-    return used_without_unlinked(store, store->coherence->inuse_queries.bytes);
+    return used_without_unlinked(store, store->coherence->inuse_queries.bytes) + bucket_excess(store);
 }
 
 uint64_t store_limit(const struct store *store)
 {
+    if (store->tier)
+        return store_tier_memory_limit(store);
+
     uint64_t max = store->options.memory_bytes_max;
     enum migration_stage stage = store->state.ownership.stage;
     bool is_importing = stage == STAGE_IMPORTING || stage == STAGE_IMPORTED;
     if (!is_importing || store->evict.policy == EVICT_NONE)
         return max;
     return max + allowance_import_bytes(max, store->runtime.import.bytes);
+}
+
+uint64_t store_size(const struct store *store)
+{
+    return store_memory_used(store) + (store->tier ? store_tier_object_bytes(store) : 0);
+}
+
+uint64_t store_max_size(const struct store *store)
+{
+    if (!store->tier)
+        return store->options.memory_bytes_max;
+    return store_tier_is_emptying(store) ? store_limit(store) : store->tier->max_bytes;
+}
+
+/* Inodes and small files stay in memory. If they keep their share of the size, they may fill the memory first. */
+__attribute__((noinline)) static uint64_t capacity_with_bucket(const struct store *store)
+{
+    uint64_t memory = store_memory_used(store), limit = store_limit(store), max = store_max_size(store);
+    uint64_t resident = memory - lower(memory, store->tier->backlog_bytes) + 1;
+    double at_full_memory = (double)(store_size(store) + 1) / (double)resident * (double)limit;
+    return at_full_memory < (double)max ? (uint64_t)at_full_memory : max;
+}
+
+uint64_t store_capacity(const struct store *store)
+{
+    return store->tier ? capacity_with_bucket(store) : store->options.memory_bytes_max;
 }
 
 uint64_t store_unlinked_allowance(const struct store *store)

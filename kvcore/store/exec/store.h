@@ -49,6 +49,7 @@
 #include "kvcore/tree/walk_cache.h"
 
 struct kv_fields;
+struct store_tier;
 struct watches;
 
 /* Receives every effect, in order, after the tree has changed. Either function may be NULL. */
@@ -218,6 +219,7 @@ struct store {
     struct store_reaper reaper;
     struct store_dumper *dumper;   /* borrowed; if NULL, `dump` is rejected */
     struct store_storage *storage; /* borrowed; NULL if the store is only in memory */
+    struct store_tier *tier;       /* borrowed; NULL without a bucket (store_tier.h) */
     /* the log is replicated, so replies wait until the replicas have the writes that they report (aof_writer.h) */
     bool is_replicated;
     uint64_t committed; /* if is_replicated: the index up to which the replicas have the log */
@@ -288,6 +290,11 @@ struct store_outcome {
     /* Set only with session->may_yield: the request has done one slice of lengthy preparation, and has no reply yet.
      * The caller serves other clients, and executes it again before any later request of this session. */
     bool yields;
+    /* With `yields`: the request waits for the bucket until store_wake_parked. This is also set without
+     * session->may_yield, and the caller must then park the request. */
+    bool awaits_bucket;
+    bool awaits_uploads;     /* it waits for memory, and not for a fetch */
+    uint64_t awaited_object; /* the last object that is fetched for it, or 0 */
     /* The approximate size of the reply if it exceeds LARGE_REPLY_BYTES, or 0. With `yields`, the reply was discarded
      * because of session->lacks_read_budget. */
     uint64_t large_reply_bytes;
@@ -325,13 +332,20 @@ void store_release_unused(struct store *store);
 /* Stops waiting for unresponsive mounts if a cache's allowance for unlinked inodes is nearly used up. */
 void store_release_overdue(struct store *store);
 
-/* Returns the memory that counts against memory_bytes_max. This excludes memory that is about to be freed
- * (eviction.h). */
+/* Returns the memory of the tree, without memory that is about to be freed (eviction.h). */
+uint64_t store_memory_used(const struct store *store);
+/* Returns what counts against store_limit: that memory, and any excess of a bucket (store_tier.h). */
 uint64_t store_used(const struct store *store);
 /* Like store_used, but also excludes the unlinked inodes beyond their allowance, if their queries will end soon. */
 uint64_t store_used_after_queries(const struct store *store);
-/* Returns the limit for store_used: memory_bytes_max, plus up to a quarter while a migration fills a cache. */
+/* Returns the limit for store_used: memory_bytes_max, plus up to a quarter while a migration fills a cache. It is
+ * lower with a bucket. */
 uint64_t store_limit(const struct store *store);
+/* Returns store_memory_used plus the objects in the bucket, and the setting that bounds this: maxmemory or max-size. */
+uint64_t store_size(const struct store *store);
+uint64_t store_max_size(const struct store *store);
+/* Returns the store_size at which eviction is expected to start, for the rules that take a share of the cache. */
+uint64_t store_capacity(const struct store *store);
 /* Returns how much memory of the inodes in pending in-use queries is excluded from store_used (allowance.h). */
 uint64_t store_unlinked_allowance(const struct store *store);
 

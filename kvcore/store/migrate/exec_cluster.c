@@ -67,6 +67,7 @@ static int create_missing_copies(struct exec *exec)
     return rc;
 }
 
+/* Logs the map, and updates the unlogged state that depends on the shard's slots. */
 static int apply_map(struct exec *exec, uint32_t number, struct bytes map)
 {
     struct store *store = exec->store;
@@ -75,17 +76,27 @@ static int apply_map(struct exec *exec, uint32_t number, struct bytes map)
     uint64_t since = ownership->since, version = state_version(&store->state, store->state.index);
     enum migration_stage stage = ownership->stage;
     uint64_t spread_changes = ownership->spread_changes;
+
     struct buf record = {0};
     int rc = exec_apply_ownership(exec, slot_ownership_put_map(&record, number, version, map), &record);
     if (rc < 0)
         return rc;
-    if (ownership->since != since || ownership->stage != stage)
+
+    bool slots_changed = ownership->since != since;
+    bool stage_changed = ownership->stage != stage;
+    bool spreads_changed = ownership->spread_changes != spread_changes;
+
+    /* A finished migration leaves unowned inodes at the source, and a cancelled one at the target. The purge's
+     * cursor is an index into the spread directories, so it also starts over if those change. */
+    if (slots_changed || stage_changed)
         runtime->is_purged = false;
-    if (ownership->since != since || ownership->stage != stage || ownership->spread_changes != spread_changes)
+    if (slots_changed || stage_changed || spreads_changed)
         runtime->purge = (struct purge_cursor){0};
-    if (ownership->since != since && store->coherence)
+
+    /* The recall of the root makes each client with leases read the new map. Watchers must send new requests. */
+    if (slots_changed && store->coherence)
         coherence_recall_root(store->coherence, exec->tree->spreads);
-    if (ownership->since != since && store->watches)
+    if (slots_changed && store->watches)
         watches_wake_all(store->watches);
     return create_missing_copies(exec);
 }
@@ -360,7 +371,7 @@ void cluster_info(const struct store *store, struct kv_fields *fields)
     fields_gauge(fields, "cluster.map", ownership->map->version, "The version of the slot map.");
     fields_gauge(fields, "cluster.slots", slot_set_count(&ownership->open), "Slots that the shard serves.");
     fields_gauge(fields, "cluster.move", ownership->migration ? ownership->migration->number : 0,
-                 "Number of the slot migration in progress, or 0.");
+                 "The number of the slot migration in which the shard takes part, or 0.");
     fields_state(fields, "cluster.stage", sends ? "sending" : stages[ownership->stage],
                  "none sending frozen arriving arrived", "The stage of the slot migration.");
     fields_gauge(fields, "cluster.sent_nodes", runtime->sent_inodes, "Inodes sent in the shard's latest migration.");
@@ -375,7 +386,7 @@ void cluster_info(const struct store *store, struct kv_fields *fields)
     fields_gauge(fields, "cluster.transfers", ownership->intent_count,
                  "Cross-shard renames in progress from this shard.");
     fields_gauge(fields, "cluster.stalled", ownership->intent_count && runtime->rename_error[0],
-                 "1 while a cross-shard rename is stalled.");
+                 "1 while a cross-shard rename from this shard is stalled.");
     fields_text(fields, "cluster.trouble", "%s", ownership->intent_count ? runtime->rename_error : "");
     fields_gauge(fields, "cluster.parked", runtime->parked, "Requests blocked by a migration or a cross-shard rename.");
 }

@@ -4,12 +4,14 @@
 #include "kvcore/store/state/slot_ownership.h"
 #include "kvcore/topology/peer_codec.h"
 
+#include <stdckdint.h>
+
 int64_t migrate_request_expiry(const struct migrate_request *msg, int64_t now_ns, int64_t expires_ns)
 {
     int64_t ahead_ns, own_ns;
-    if (expires_ns == INT64_MAX || __builtin_sub_overflow(now_ns, msg->expiry_now_ns, &ahead_ns) ||
+    if (expires_ns == INT64_MAX || ckd_sub(&ahead_ns, now_ns, msg->expiry_now_ns) ||
         (ahead_ns > -MIGRATE_CLOCK_TOLERANCE_NS && ahead_ns < MIGRATE_CLOCK_TOLERANCE_NS) ||
-        __builtin_add_overflow(expires_ns, ahead_ns, &own_ns))
+        ckd_add(&own_ns, expires_ns, ahead_ns))
         own_ns = expires_ns;
     return expires_ns <= msg->expiry_now_ns && own_ns > now_ns ? now_ns : own_ns;
 }
@@ -27,10 +29,14 @@ int migrate_request_encode(struct buf *out, const struct migrate_request *msg)
         rc = peer_codec_put_bytes(out, msg->handoff);
     if (rc == 0)
         rc = peer_codec_put_bytes(out, msg->is_tree ? (struct bytes){0} : msg->effects);
+
+    /* The remaining fields are optional, and known only by their position. A tree therefore needs `user` even if it
+     * is empty. */
     if (rc == 0 && msg->kind == MIGRATE_LAST && msg->attrs.len) /* this kind has none of the later fields */
         rc = peer_codec_put_bytes(out, msg->attrs);
     if (rc == 0 && (msg->user.len || msg->is_tree))
         rc = peer_codec_put_bytes(out, msg->user);
+
     /* An older target ignores these fields, and rejects the rename with -EPROTO because it finds no effects. */
     if (rc == 0 && msg->is_tree)
         rc = peer_codec_put_bytes(out, msg->effects);

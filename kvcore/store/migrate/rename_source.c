@@ -44,20 +44,27 @@ static const char *file_blocker(const struct exec *exec, const struct inode *fil
     return NULL;
 }
 
+/* Checks all that the source shard can know, before it logs an intent. Returns 0 if the inode may be sent. */
 static int check_source(struct exec *exec, const struct lookup_result *from)
 {
     const struct kv_request *request = exec->request;
     const struct inode *inode = from->inode;
     bool is_link = request->op == KV_OP_LINK;
-    if (!inode || (is_link && inode_nlink(inode) == 0 && !inode_is_tmpfile(inode)))
+    const struct kv_ref *to = &request->target;
+
+    /* These errors of rename(2) and link(2) precede -EXDEV, which would make the caller copy the file instead. */
+    if (!inode)
         return -ENOENT;
+    if (is_link && inode_nlink(inode) == 0 && !inode_is_tmpfile(inode))
+        return -ENOENT; /* of the unlinked files, only one from `tmpfile` can get a name */
     if (!is_link && !from->dir)
         return inode->id == ROOT_ID ? -EBUSY : -EINVAL;
-    if (request->target.kind == KV_REF_ID ||
-        (request->options & KV_OPT_EXCHANGE && request->options & KV_OPT_NOREPLACE))
+    bool has_conflicting_options = request->options & KV_OPT_EXCHANGE && request->options & KV_OPT_NOREPLACE;
+    if (to->kind == KV_REF_ID || has_conflicting_options)
         return is_link ? -EEXIST : -EINVAL;
     if (inode_is_dir(inode) && is_link)
         return -EPERM;
+
     int rc = exec_check_kind(exec, inode);
     if (rc == 0)
         rc = exec_check_keeps_limits(exec, inode);
@@ -65,18 +72,22 @@ static int check_source(struct exec *exec, const struct lookup_result *from)
         return rc;
     if (store_is_pinned(exec->store, inode))
         return exec_reject_pinned(exec, inode);
+
+    /* The protocol moves one file, or one small directory, in one direction. */
     if (request->options & KV_OPT_EXCHANGE)
         return reject_cross_shard(exec, "they cannot be exchanged");
     const char *blocker = inode_is_dir(inode) ? rename_tree_blocker(exec, inode) : file_blocker(exec, inode);
     if (blocker)
         return reject_cross_shard(exec, blocker);
-    const struct kv_ref *to = &request->target;
-    bool to_top_level =
-        to->kind == KV_REF_KEY ? !to->name.len || !memchr(to->name.data, '/', to->name.len) : to->id == ROOT_ID;
-    if ((rc = entries_check_rename(exec, inode, to_top_level)) < 0)
+
+    bool to_top_level = to->id == ROOT_ID;
+    if (to->kind == KV_REF_KEY)
+        to_top_level = !to->name.len || !memchr(to->name.data, '/', to->name.len);
+    rc = entries_check_rename(exec, inode, to_top_level);
+    if (rc < 0)
         return rc;
-    return request->target.kind == KV_REF_KEY ? key_check(request->target.name, NULL)
-                                              : name_check(request->target.name, NULL);
+
+    return to->kind == KV_REF_KEY ? key_check(to->name, NULL) : name_check(to->name, NULL);
 }
 
 static bool must_wait(const struct store *store, const struct inode *inode)
@@ -112,14 +123,17 @@ int rename_source_start(struct exec *exec, uint32_t to)
     struct lookup_result from;
     struct buf record = {0};
     from.inode = NULL;
+
+    /* The request waits for the result, so no rename starts if it cannot be parked. */
     int rc = store->runtime.is_parking_full ? KV_BUSY : store_admit(store, exec->session, request, exec->reply);
-    exec_refresh(exec);
+    exec_refresh(exec); /* removing an old session to make space may have written a record */
     if (rc == 0)
         rc = exec_lookup(exec, &request->inode, false, &from);
     if (rc == 0)
         rc = check_source(exec, &from);
     if (rc < 0 || must_wait(store, from.inode))
         return rc;
+
     struct rename_intent intent = {.number = next_number(store, exec->index),
                                    .id = from.inode->id,
                                    .to = to,
@@ -130,17 +144,24 @@ int rename_source_start(struct exec *exec, uint32_t to)
                                    .wants_post_op_attrs = kv_op_has_post_op(request->op, request->options),
                                    .session = exec->session->resumable ? exec->session->id : 0,
                                    .message = exec->session->message};
-    bool is_readable = !inode_is_dir(from.inode) && inode_stored_bytes(from.inode) > FIRST_PIECE_BYTES &&
-                       exec_expires_ns(exec, from.inode) == INT64_MAX;
     if (exec->user)
         strcpy(intent.user, exec->user->name);
     intent.low_water = low_water_of(&store->state.ownership, &intent);
+
+    /* Reads continue only while a file is sent in several pieces, and only if it cannot expire meanwhile. */
+    bool has_several_pieces = !inode_is_dir(from.inode) && inode_stored_bytes(from.inode) > FIRST_PIECE_BYTES;
+    bool is_readable = has_several_pieces && exec_expires_ns(exec, from.inode) == INT64_MAX;
+
     rc = exec_apply_ownership(exec, slot_ownership_put_intent(&record, &intent), &record);
     exec_end(exec);
     if (rc < 0)
         return rc;
+
+    /* A slot migration must not take a second copy of the inode to its own target. */
     if (store->runtime.exporter)
         export_withdraw(store->runtime.exporter, intent.id);
+
+    /* Applying the record has appended the intent, without the fields that the log does not store. */
     struct rename_intent *logged = &store->state.ownership.intents[store->state.ownership.intent_count - 1];
     logged->caller = exec->session->id;
     logged->keeps_dir = request->options & KV_OPT_HOLD;
@@ -186,15 +207,25 @@ int rename_source_pack(const struct store *store, const struct rename_intent *in
 {
     const struct inode *inode = position == MIGRATE_POSITION_QUERY ? NULL : tree_find(store->state.tree, intent->id);
     msg->is_tree = inode && inode_is_dir(inode);
-    int rc = msg->is_tree ? rename_tree_pack(bytes, inode) : inode ? pack_piece(inode, position, bytes, &msg->next) : 0;
+
+    /* `bytes` gets three consecutive parts: the effects, a directory's old key, and the locks. */
+    int rc = 0;
+    if (msg->is_tree)
+        rc = rename_tree_pack(bytes, inode);
+    else if (inode)
+        rc = pack_piece(inode, position, bytes, &msg->next);
     size_t effects_len = bytes->len;
+
     if (rc == 0 && msg->is_tree)
         rc = append_key(bytes, inode);
     size_t key_end = bytes->len;
+
+    /* The locks go with the last piece, on which the target commits. */
     if (rc == 0 && inode && !msg->next)
         rc = lock_handoff_encode(bytes, store, &(struct migrating_set){.id = intent->id});
     if (rc < 0)
         return rc;
+
     msg->kind = MIGRATE_FILE;
     msg->number = intent->number;
     msg->attempt = intent->low_water;
@@ -205,6 +236,8 @@ int rename_source_pack(const struct store *store, const struct rename_intent *in
     msg->noreplace = intent->noreplace;
     msg->keeps_limits = intent->keeps_limits;
     msg->expires_ns = inode ? inode_expires_ns(inode) : INT64_MAX;
+
+    /* Point into the buffer only now, because an append may move it. An empty buffer may have no data pointer. */
     msg->effects = bytes_make(bytes->data, effects_len);
     msg->old_key = bytes->len ? bytes_make(bytes->data + effects_len, key_end - effects_len) : msg->effects;
     msg->handoff = bytes->len ? bytes_make(bytes->data + key_end, bytes->len - key_end) : msg->effects;
@@ -291,14 +324,20 @@ static bool has_space_to_finish(struct store *store, const struct rename_intent 
 
 int rename_source_finish(struct store *store, uint64_t number, int error, struct bytes text)
 {
+    /* A copy, because the record below removes the intent. */
     const struct rename_intent intent = *slot_ownership_intent(&store->state.ownership, number);
     struct rename_result result = {
         .session = intent.session ? intent.session : intent.caller, .message = intent.message, .error = error};
     struct buf record = {0};
+
+    /* Check the log space, and reserve the memory for the result, before the first effect. */
     int rc = has_space_to_finish(store, &intent, error) ? slot_ownership_put_intent_end(&record, number) : -ENOSPC;
     if (rc == 0)
         rc = buf_reserve(&store->runtime.rename_results, sizeof result);
     bool caches_reply = rc == 0 && !error && reserve_reply(store, &intent);
+
+    /* One record removes the file, ends the intent and caches the reply, so that a failover keeps all or none of
+     * them. */
     struct exec exec = exec_begin_internal(store);
     if (caches_reply)
         store->session_entry = (struct session_entry){.session = intent.session, .message = intent.message};
@@ -310,10 +349,15 @@ int rename_source_finish(struct store *store, uint64_t number, int error, struct
     exec_end(&exec);
     if (rc < 0)
         return rc;
+
+    /* The inode stays here, so a slot migration must include it again. */
     if (error && store->runtime.exporter)
         export_restore(store->runtime.exporter, intent.id);
+
+    /* The parked request runs again, and finds either the cached reply or this result. With neither, it starts over. */
+    bool starts_over = error == KV_MOVED || error == KV_BUSY;
     snprintf(result.text, sizeof result.text, "%.*s", (int)text.len, text.len ? text.data : "");
-    if (error != KV_MOVED && error != KV_BUSY && !caches_reply)
+    if (!starts_over && !caches_reply)
         (void)buf_append(&store->runtime.rename_results, &result, sizeof result);
     return 0;
 }

@@ -233,6 +233,8 @@ static bool stays_inside(const struct tree *tree, const struct effect *effect, u
     }
 }
 
+/* Applies the message's effects, with the top directory as `name` in `dir`. Returns -EPROTO for an effect that would
+ * change anything outside the subtree. The caller removes a partial subtree. */
 static int unpack(struct exec *exec, const struct migrate_request *msg, uint64_t dir, struct bytes name)
 {
     size_t names = 0;
@@ -243,14 +245,22 @@ static int unpack(struct exec *exec, const struct migrate_request *msg, uint64_t
         rc = inode_stream_next(msg->effects, &at, &effect);
         if (rc < 0 || effect.flags & EFFECT_HOLD)
             return -EPROTO;
+
+        /* The first effect creates the top directory, against which all others are checked. */
         bool fits = is_top ? effect.kind == EFFECT_CREATE && S_ISDIR(effect.mode) && effect.id == msg->id
                            : stays_inside(exec->tree, &effect, msg->id);
         names += effect.kind == EFFECT_CREATE || effect.kind == EFFECT_LINK;
+        if (!fits || names > CROSS_RENAME_NAMES_MAX)
+            return -EPROTO;
+
+        /* Watchers and caches learn of the subtree only from the rename in publish. */
         effect.flags = EFFECT_MIGRATING | EFFECT_QUIET;
         effect.expires_ns = migrate_request_expiry(msg, exec->expiry_now_ns, effect.expires_ns);
-        effect.dir = is_top ? dir : effect.dir;
-        effect.name = is_top ? name : effect.name;
-        rc = fits && names <= CROSS_RENAME_NAMES_MAX ? exec_apply(exec, &effect) : -EPROTO;
+        if (is_top) {
+            effect.dir = dir;
+            effect.name = name;
+        }
+        rc = exec_apply(exec, &effect);
     }
     return rc;
 }

@@ -174,58 +174,109 @@ static bool may_set_expiry(const struct kv_request *request)
            (request->op == KV_OP_SETXATTR && bytes_equal(request->name, bytes_of(XATTR_TTL)));
 }
 
+/* The result of looking up one reference of a request. */
+struct resolved_ref {
+    const struct kv_ref *ref;
+    int rc;                    /* of exec_lookup */
+    const struct inode *inode; /* also if it has expired; NULL if there is none */
+    bool is_missing;           /* the lookup has found no live inode */
+    bool is_indirect;          /* a key whose lookup has failed, or has followed a symlink */
+    bool sees_entries;         /* the result of the request depends on the entries of a directory */
+};
+
+/* Returns whether the request could observe or disturb the rename of the inode `id` to another shard. */
+static bool touches_rename_of(struct exec *exec, const struct resolved_ref *resolved, uint64_t id)
+{
+    const struct inode *file = tree_find(exec->tree, id);
+    if (!file)
+        return false;
+
+    /* A file from `tmpfile` has no name, so only its id leads to it. */
+    const struct dentry *name = inode_first_dentry(file);
+    if (!name)
+        return file == resolved->inode;
+
+    if (exec->user && effective_perm_of_inode(exec->user, file, PERM_READ) == PERM_NONE)
+        return false; /* no request of this user can reach the file */
+
+    /* Until the target replies, this shard does not know whether the old name still exists. */
+    if (file == resolved->inode)
+        return true;
+    if (resolved->sees_entries && name->dir == resolved->inode)
+        return true;
+
+    /* A client that saw the old name expire would conclude that the rename has ended (rename_source.h). */
+    if (resolved->is_missing && may_be_expired_name(exec, resolved->ref, name))
+        return true;
+
+    /* The file's old key must not change, so the directories above it keep their names. */
+    if (exec->request->op == KV_OP_RENAME && inode_is_within(name->dir, resolved->inode))
+        return true;
+
+    /* The path may have led through the file, which the lookup does not show. rename_tree_covers checks this for a
+     * directory. */
+    if (!resolved->is_indirect || inode_is_dir(file))
+        return false;
+    return S_ISLNK(file->mode) || resolved->rc == -ENOTDIR;
+}
+
 /* Returns whether the request touches a file or directory in a cross-shard rename. */
 static bool touches_renamed_file(struct exec *exec, const struct kv_ref *ref)
 {
     const struct slot_ownership *ownership = ownership_of(exec);
     enum kv_op op = exec->request->op;
     bool follows = kv_op_info(op)->flags & KV_OP_F || exec->request->options & KV_OPT_FOLLOW;
-    /* The value of a Redis key may be an entry of the directory at its path. */
-    bool sees_entries =
-        op == KV_OP_LS || op == KV_OP_READDIR || op == KV_OP_RMDIR || op == KV_OP_RENAME || kv_op_is_resp(op);
     bool only_reads = !(kv_op_info(op)->flags & KV_OP_W) && op != KV_OP_LOCK && op != KV_OP_UNLOCK;
+
+    /* The handler repeats this lookup, and reports its error. */
     struct lookup_result lookup;
     int rc = exec_lookup(exec, ref, follows, &lookup);
     exec->reply->error = 0;
-    const struct inode *inode = rc < 0 ? NULL : lookup.inode ? lookup.inode : lookup.expired;
-    bool is_indirect = ref->kind == KV_REF_KEY && (rc < 0 || !lookup_is_direct(&lookup, ref->name));
+
+    struct resolved_ref resolved = {.ref = ref, .rc = rc, .is_missing = rc < 0 || !lookup.inode};
+    if (rc >= 0)
+        resolved.inode = lookup.inode ? lookup.inode : lookup.expired;
+    resolved.is_indirect = ref->kind == KV_REF_KEY && (rc < 0 || !lookup_is_direct(&lookup, ref->name));
+    /* The value of a Redis key may be an entry of the directory at its path. */
+    resolved.sees_entries =
+        op == KV_OP_LS || op == KV_OP_READDIR || op == KV_OP_RMDIR || op == KV_OP_RENAME || kv_op_is_resp(op);
+
+    /* The intent for a directory covers everything below it. */
     if (rename_tree_covers(exec, ref, rc, &lookup))
         return true;
-    if (inode && may_set_expiry(exec->request) && store_sends_dir_below(exec->store, inode))
+    if (resolved.inode && may_set_expiry(exec->request) && store_sends_dir_below(exec->store, resolved.inode))
         return true; /* the directory must not expire in transit */
+
     for (uint32_t i = 0; i < ownership->intent_count; i++) {
+        /* The target cannot commit before the last piece of a large file, so reads continue until then. */
         if (only_reads && rename_source_is_readable(exec->store, &ownership->intents[i]))
             continue;
-        const struct inode *file = tree_find(exec->tree, ownership->intents[i].id);
-        const struct dentry *name = file ? inode_first_dentry(file) : NULL;
-        if (name && exec->user && effective_perm_of_inode(exec->user, file, PERM_READ) == PERM_NONE)
-            continue; /* no request of this user can reach the file */
-        if (file && (file == inode || (name && sees_entries && name->dir == inode)))
-            return true;
-        if (name && (rc < 0 || !lookup.inode) && may_be_expired_name(exec, ref, name))
-            return true;
-        if (name && op == KV_OP_RENAME && inode_is_within(name->dir, inode)) /* the file's old key must not change */
-            return true;
-        /* the path may have led through the file */
-        if (name && is_indirect && !inode_is_dir(file) && (S_ISLNK(file->mode) || rc == -ENOTDIR))
+        if (touches_rename_of(exec, &resolved, ownership->intents[i].id))
             return true;
     }
     return false;
 }
 
+/* Checks one reference. Returns PASSES if its slot is open here and no cross-shard rename involves it. */
 static int check_one(struct exec *exec, const struct kv_ref *ref)
 {
     int slot;
     enum slot_access access = check_request_ref(exec, ref, &slot);
-    if (access == SLOT_REMOTE && slot >= 0 && ref->kind != KV_REF_KEY && ref->id != ROOT_ID)
-        exec->store->runtime.map_is_stale = true; /* the client may know that the directory is no longer spread */
-    if (access == SLOT_REMOTE)
-        return slot < 0 && ownership_of(exec)->is_only_shard && !slot_ownership_is_incoming(ownership_of(exec), ref->id)
-                   ? PASSES
-                   : redirect(exec, slot);
-    if (access == SLOT_OPEN && !(ownership_of(exec)->intent_count && touches_renamed_file(exec, ref)))
-        return PASSES;
-    return is_lock_reclaim(exec) ? PASSES : PARKS;
+
+    if (access == SLOT_REMOTE) {
+        /* Only a spread directory gives an id a slot by the map. The client may know that it is no longer spread. */
+        if (slot >= 0 && ref->kind != KV_REF_KEY && ref->id != ROOT_ID)
+            exec->store->runtime.map_is_stale = true;
+
+        /* No other shard can have an unknown id, so the handler reports it. But the handler would find a partly
+         * received file, which must stay invisible. */
+        if (slot < 0 && ownership_of(exec)->is_only_shard && !slot_ownership_is_incoming(ownership_of(exec), ref->id))
+            return PASSES;
+        return redirect(exec, slot);
+    }
+
+    bool must_wait = access == SLOT_WAITING || (ownership_of(exec)->intent_count && touches_renamed_file(exec, ref));
+    return must_wait && !is_lock_reclaim(exec) ? PARKS : PASSES;
 }
 
 static uint32_t mapped_owner(const struct exec *exec, const struct kv_ref *ref)
@@ -288,13 +339,20 @@ static const struct spread_dir *spread_behind_symlink(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     bool is_listing = request->op == KV_OP_LS || request->op == KV_OP_READDIR;
-    struct lookup_result lookup;
-    if (request->inode.kind != KV_REF_KEY || is_root(&request->inode) || !(is_listing || exec->tree->spreads))
+    if (request->inode.kind != KV_REF_KEY || is_root(&request->inode))
         return NULL;
+    if (!is_listing && !exec->tree->spreads)
+        return NULL; /* only the root could be found, so save the lookup */
+
+    struct lookup_result lookup;
     int rc = exec_lookup(exec, &request->inode, is_listing || request->options & KV_OPT_FOLLOW, &lookup);
     exec->reply->error = 0;
     const struct spread_dir *dir = rc == 0 && lookup.inode ? tree_spread_of(exec->tree, lookup.inode) : NULL;
-    return dir != &spread_root || is_listing ? dir : NULL;
+
+    /* Only a listing of the root needs all shards. Any shard serves the other requests for it (slot_check_ref). */
+    if (dir == &spread_root && !is_listing)
+        return NULL;
+    return dir;
 }
 
 static int reject_symlink_to_parts(struct exec *exec, const struct spread_dir *dir)
@@ -328,16 +386,26 @@ static int check_spread(struct exec *exec, const struct spread_dir *dir)
     const struct slot_ownership *ownership = ownership_of(exec);
     enum slot_access access = check_part(ownership, dir);
     bool has_map = request->options & KV_OPT_MAP;
+
     if (access == SLOT_WAITING)
         return PARKS;
+
+    /* This shard has gained or lost slots since the client's map, so the client would merge the wrong parts. */
     if (has_map && request->map_version < ownership->since)
         return reject_partial_view(exec);
+
     if (access == SLOT_REMOTE && request->op == KV_OP_STAT && has_map && request->inode.kind == KV_REF_ID)
         return redirect(exec, -1); /* the client is searching for the id */
+
+    /* Without a copy here, the directory's name is checked like any other. */
     if (access == SLOT_REMOTE)
         return check_one(exec, &request->inode);
-    if (!has_map && !(request->options & KV_OPT_SHARD) && !slot_ownership_part(ownership, dir).is_whole)
+
+    /* With the option `map` or `shard`, the client shows that it expects only this shard's part. */
+    bool expects_part = has_map || request->options & KV_OPT_SHARD;
+    if (!expects_part && !slot_ownership_part(ownership, dir).is_whole)
         return slot_check_reject_map(exec, "the directory is spread over several shards");
+
     if (ownership->intent_count && touches_renamed_file(exec, &request->inode))
         return PARKS;
     return has_map && kv_op_info(request->op)->flags & KV_OP_W ? check_write_order(exec, dir) : PASSES;
@@ -397,13 +465,18 @@ static int check_keyspace(struct exec *exec)
     return exec->request->options & KV_OPT_MAP && !has_current_map(exec) ? reject_partial_view(exec) : PASSES;
 }
 
+/* Rejects a `watch` that would miss events because some of its keys are on other shards. */
 static int check_watch(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     if (has_current_map(exec) || (request->options & KV_OPT_MAP && request->options & KV_OPT_SINCE))
         return PASSES; /* migration markers report the slots that have moved */
+
+    /* A new watch of all shards needs the current map. A watch without keys covers the whole store. */
     if (request->options & KV_OPT_MAP || request->inode_count == 0)
         return reject_partial_view(exec);
+
+    /* A client without a map may watch the keys that are entirely on this shard. */
     for (size_t i = 0; i < request->inode_count; i++) {
         liveness_report(LIVENESS_ITEM_BYTES);
         unsigned slot = slot_map_key_slot(ownership_of(exec)->map, request->inodes[i].name);
@@ -448,20 +521,33 @@ static bool crosses_migration(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     const struct slot_ownership *ownership = ownership_of(exec);
-    struct lookup_result from, to;
-    if (!ownership->migration || ownership->migration->from != ownership->number || request->op == KV_OP_COPY)
+    if (!ownership->migration || ownership->migration->from != ownership->number)
         return false;
+    if (request->op == KV_OP_COPY)
+        return false; /* it changes no name, and the export sends the copied bytes (export.c) */
+
+    /* If a lookup fails, the handler reports the error. */
+    struct lookup_result from, to;
     bool found = exec_lookup(exec, &request->inode, false, &from) == 0 && from.inode &&
                  exec_lookup(exec, &request->target, false, &to) == 0 && to.dir;
     exec->reply->error = 0;
-    int from_slot = found ? tree_inode_slot(exec->tree, from.inode) : -1,
-        to_slot = found ? tree_entry_slot(exec->tree, to.dir, to.name) : -1;
-    if (from_slot < 0 || to_slot < 0 ||
-        slot_set_has(&ownership->migration->slots, (unsigned)from_slot) ==
-            slot_set_has(&ownership->migration->slots, (unsigned)to_slot))
+    if (!found)
         return false;
-    return request->op == KV_OP_LINK || request->options & KV_OPT_EXCHANGE ||
-           (inode_is_dir(from.inode) ? !rename_tree_is_separable(from.inode) : inode_nlink(from.inode) > 1);
+
+    int from_slot = tree_inode_slot(exec->tree, from.inode);
+    int to_slot = tree_entry_slot(exec->tree, to.dir, to.name);
+    if (from_slot < 0 || to_slot < 0)
+        return false;
+
+    const struct slot_set *migrating = &ownership->migration->slots;
+    if (slot_set_has(migrating, (unsigned)from_slot) == slot_set_has(migrating, (unsigned)to_slot))
+        return false;
+
+    /* All names of a file must end up on one shard, and the export can follow only a plain rename across the boundary
+     * of its slots (export.h). */
+    if (request->op == KV_OP_LINK || request->options & KV_OPT_EXCHANGE)
+        return true;
+    return inode_is_dir(from.inode) ? !rename_tree_is_separable(from.inode) : inode_nlink(from.inode) > 1;
 }
 
 /* Returns the shard of a target that is not here, or 0 if it is unknown. */
@@ -501,32 +587,44 @@ static bool is_target_remote(const struct exec *exec, int *ret_slot)
     return slot_check_ref(exec->store, target, ret_slot) == SLOT_REMOTE;
 }
 
+/* Checks `rename`, `link` and `copy`. If the target is on another shard, starts a cross-shard rename and parks the
+ * request. */
 static int check_two(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    int slot, rc = rename_source_reply(exec);
+
+    /* The parked request runs again when its rename has finished. The old name may be gone by then, so this comes
+     * first. */
+    int rc = rename_source_reply(exec);
     if (rc != RENAME_NO_RESULT)
         return rc;
+
     rc = check_one(exec, &request->inode);
     if (rc != PASSES)
         return rc;
+
+    int slot;
     if (!is_target_remote(exec, &slot) || ownership_of(exec)->is_only_shard) {
         rc = check_one(exec, &request->target);
-        return rc == PASSES && crosses_migration(exec)
-                   ? reject_cross_shard(exec, "one of the two names is migrating to another shard")
-                   : rc;
+        if (rc == PASSES && crosses_migration(exec))
+            return reject_cross_shard(exec, "one of the two names is migrating to another shard");
+        return rc;
     }
+
     uint32_t to = shard_of_target(exec, slot);
     if (!to)
         return reject_target(exec);
     if (request->op == KV_OP_COPY)
         return reject_cross_shard(exec, "the two files are on different shards; read one and write the other");
+
+    /* The request is also parked if the rename cannot start yet, and then tries again. */
     rc = rename_source_start(exec, to);
     if (rc < 0 && !exec->reply->error)
         kv_reply_fail(exec->reply, rc, "%s: %s", op_name(exec), error_text(rc));
     return rc < 0 ? rc : PARKS;
 }
 
+/* Applies the rule for the request's operation. Returns PASSES, PARKS, RENAME_REPLIED or an error. */
 static int check_request(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -539,15 +637,19 @@ static int check_request(struct exec *exec)
     case KV_OP_RESP:
     case KV_OP_RESP_READ:
         return request->inode_count ? check_many(exec) : check_keyspace(exec);
+
     case KV_OP_RENAME:
     case KV_OP_LINK:
     case KV_OP_COPY:
         return check_two(exec);
+
     case KV_OP_LS:
     case KV_OP_READDIR:
         return check_listing(exec);
     case KV_OP_WATCH:
         return check_watch(exec);
+
+    /* Unlinked files and locks are on one shard, even if their directory is on several. */
     case KV_OP_TMPFILE:
         return check_tmpfile(exec);
     case KV_OP_UNLOCK: /* also allowed if the inode has been freed */
@@ -559,6 +661,7 @@ static int check_request(struct exec *exec)
         return fencing_tests_freed_inode(exec) ? PASSES : check_root_as_slot_zero(exec);
     case KV_OP_GETLOCK:
         return check_root_as_slot_zero(exec);
+
     case KV_OP_STAT: /* a client that searches for an inode must know every shard to which it may have migrated */
         if (request->options & KV_OPT_MAP && request->map_version < ownership_of(exec)->map->version)
             return reject_partial_view(exec);
@@ -572,6 +675,8 @@ static int check_request(struct exec *exec)
     case KV_OP_SETXATTR:
     case KV_OP_REMOVEXATTR:
         return check_copies(exec);
+
+    /* The other operations have one inode, the argument 'n' in KV_OP_LIST, or concern no slot. */
     default:
         return strchr(kv_op_info(request->op)->args, 'n') ? check_one(exec, &request->inode) : PASSES;
     }
@@ -590,22 +695,33 @@ bool slot_check_request(struct store *store, struct session *session, const stru
 {
     const struct slot_ownership *ownership = &store->state.ownership;
     enum kv_op op = request->op;
+
     if ((op == KV_OP_GET || op == KV_OP_SET) && request->inode.kind == KV_REF_KEY && !ownership->intent_count &&
         slot_set_has(&ownership->open, slot_map_key_slot(ownership->map, request->inode.name)))
         return true; /* fast path for the most common case */
+
+    /* The lookups of the checks need the time only if some inode can expire. */
     struct exec exec = exec_begin(store, session, request, reply);
     if (expiry_count(&exec.tree->expiry))
         exec_set_time(&exec);
+
+    /* A request that runs again while its intent is open must not start a second rename. */
     bool is_in_flight = (op == KV_OP_RENAME || op == KV_OP_LINK) && rename_source_is_open(&exec);
     int rc = is_in_flight ? PARKS : check_request(&exec);
+
     if (rc == KV_MOVED && cannot_follow_redirect(&exec)) {
         kv_reply_fail(reply, -EPROTO, "%s: the cluster has spread directories, which this mount predates; upgrade it",
                       op_name(&exec));
         reply->routing_version = 0;
         reply->primary = (struct bytes){0};
     }
+
+    /* A failed lookup of a check may have left its message. */
     if (rc == PASSES)
         reply->text[0] = '\0';
+
+    /* KV_BUSY is the reply if the request cannot be parked. A rename in flight may still take effect, so it is
+     * parked even beyond the limit. */
     outcome->parks = rc == PARKS && (is_in_flight || !store->runtime.is_parking_full);
     if (rc == PARKS)
         kv_reply_fail(reply, KV_BUSY, "%s: the key is migrating to another shard; try again", op_name(&exec));

@@ -159,22 +159,30 @@ static int follow_key(struct ref_check *check, const struct kv_ref *ref, bool fo
     struct lookup_result lookup;
     if (key_check(ref->name, NULL) < 0)
         return IS_HARMLESS;
+
     check->perm = permissions_for_key(&check->user->permissions, ref->name);
     if (check->perm == PERM_NONE)
         return 0;
+
+    /* This shard cannot walk another shard's key. If the user may read the key, the request is redirected. */
     if (is_remote(exec, ref)) {
         descend(check, ref->name);
         return check->perm >= PERM_READ ? IS_HARMLESS : 0;
     }
+
     exec->authz.used_tree = true;
     int rc = tree_walk_hooked(exec->tree, ownership->map ? &ownership->open : NULL, &check->guard, ref->name, follow,
                               exec->expiry_now_ns, &lookup);
     if (rc == KV_DETOUR)
         return IS_HARMLESS;
+
+    /* Traverse permission applies only to directories, so the walk's error must not reveal a file there. */
     if (rc < 0 && check->perm == PERM_TRAVERSE)
         check->perm = PERM_NONE;
     if (rc < 0)
         return 0;
+
+    /* The walk has stopped at the first missing parent, but the permission is that of the whole key. */
     if (lookup.rest.len)
         descend(check, lookup.rest);
     check->inode = lookup.inode;
@@ -182,6 +190,8 @@ static int follow_key(struct ref_check *check, const struct kv_ref *ref, bool fo
     return 0;
 }
 
+/* Finds the permission for an inode, and stops searching its names once it reaches `enough`. Returns IS_UNKNOWN for a
+ * missing inode and for a hidden one alike. */
 static int follow_id(struct ref_check *check, uint64_t id, enum permission enough)
 {
     struct exec *exec = check->exec;
@@ -189,15 +199,21 @@ static int follow_id(struct ref_check *check, uint64_t id, enum permission enoug
     const struct inode *inode = is_remote(exec, &ref) ? NULL : tree_find(exec->tree, id);
     if (!inode && exec->tree->spreads && spread_by_id(exec->tree->spreads, id))
         return IS_HARMLESS; /* the slot map, which every user may read, tells where to redirect the request */
+
     exec->authz.used_tree |= id != ROOT_ID;
+
+    /* The user of a cross-shard rename is not that of the session, so only the inode's current names count. */
     if (check->user == exec->user)
         check->perm = permission_on_inode(exec->store, exec->session, inode, enough);
     else
         check->perm = inode && inode_nlink(inode) ? effective_perm_of_inode(check->user, inode, enough) : PERM_NONE;
     if (check->perm == PERM_NONE)
         return IS_UNKNOWN;
+
+    /* If the permission for this id was revoked, the user has now regained it. */
     if (exec->session->revoked_ids)
         hash_set_remove(&exec->session->revoked_ids, session_revoked_hash(id));
+
     check->inode = inode;
     if (inode_is_dir(inode))
         (void)key_builder_init_at(&check->path, inode); /* cannot fail: a directory with a permission has a key */
@@ -263,17 +279,24 @@ static bool stays_privileged(const struct kv_request *request, const struct inod
     return has_setid(mode) && !(request->options & KV_OPT_DROP_SETID);
 }
 
+/* Returns whether the request would create or change something that confers privileges on the mounting hosts, and so
+ * needs the permission `admin`. `inode` may be NULL. */
 static bool grants_privilege(const struct kv_request *request, unsigned flags, const struct inode *inode)
 {
     bool is_xattr = request->op == KV_OP_SETXATTR || request->op == KV_OP_REMOVEXATTR;
     if (is_xattr && (has_prefix(request->name, "trusted.") || has_prefix(request->name, "security.")))
         return true;
+
     if (flags & HAS_MODE && request->options & KV_OPT_MODE) {
-        if (has_setid(request->mode) && !(request->op == KV_OP_SETATTR && inode && inode_is_dir(inode)))
+        /* On a directory, S_ISUID has no effect, and S_ISGID only makes new inodes inherit its group. */
+        bool is_chmod_of_dir = request->op == KV_OP_SETATTR && inode && inode_is_dir(inode);
+        if (has_setid(request->mode) && !is_chmod_of_dir)
             return true;
         if (request->op == KV_OP_MKNOD && is_device(request->mode))
             return true;
     }
+
+    /* Like a mode, an ACL decides who may use a privileged file. */
     return inode && (flags & REWRITES || (is_xattr && exec_is_acl(request->name))) && stays_privileged(request, inode);
 }
 
@@ -354,10 +377,13 @@ static int deny_limit(const struct ref_check *check)
         kv_op_info(check->exec->request->op)->name, check->user->name);
 }
 
+/* Checks that the user has `perm` for a resolved reference, and any further permission that the write needs. */
 static int check_resolved(const struct ref_check *check, const struct kv_ref *ref, enum permission perm, unsigned flags)
 {
     const struct kv_request *request = check->exec->request;
     struct authz_result *authz = &check->exec->authz;
+
+    /* The missing parents of a user's prefix are outside that prefix, but the user must be able to create them. */
     if (!has_perm(check, perm, flags)) {
         if (!(flags & ABOVE_WRITABLE && is_above_writable(check)))
             return deny(check, ref, perm);
@@ -366,12 +392,15 @@ static int check_resolved(const struct ref_check *check, const struct kv_ref *re
     authz->is_traverse_only = check->perm == PERM_TRAVERSE;
     if (perm < PERM_WRITE)
         return 0;
+
+    /* Write permission does not cover limits, privileged files, or the other names that an expiry would remove. */
     if (affects_limit(request, flags, check->inode))
         return deny_limit(check);
     if (grants_privilege(request, flags, check->inode) && !has_perm(check, PERM_ADMIN, 0))
         return deny(check, ref, PERM_ADMIN);
     if (check->inode && sets_expiry(request) && authz_check_expiry(check->exec, check->inode) < 0)
         return -EACCES;
+
     /* If the file expires or is evicted before the handler runs, the permission from its other name no longer
      * applies. */
     authz->needs_recheck |= check->perm < perm || grants_privilege(request, flags, NULL);
@@ -488,7 +517,8 @@ int authz_check(struct exec *exec)
     const struct kv_request *request = exec->request;
     const struct kv_op_info *info = kv_op_info(request->op);
     struct authz_rule rule = rules[request->op];
-    /* a store node replies to these only that it is not a sentinel */
+
+    /* To a sentinel's operation, a store node replies only that it is not a sentinel. */
     if (rule.flags & ANY_USER || info->flags & KV_OP_S)
         return 0;
     if (exec->user->permissions.can_monitor && observation_matches(request))
@@ -496,23 +526,34 @@ int authz_check(struct exec *exec)
     if (rule.node == PERM_NONE)
         return kv_reply_fail(exec->reply, -EACCES, "%s: this operation needs the permission %s", info->name,
                              observation_needed_permission(request));
-    if ((request->op == KV_OP_UNLOCK && is_own_lock(exec)) || (request->op == KV_OP_LOCKS && lists_all_locks(exec)) ||
-        (request->op == KV_OP_LOCK && fencing_tests_freed_inode(exec)))
+
+    /* These requests need no permission for the inode. The handler of `locks` filters its list. */
+    if (request->op == KV_OP_UNLOCK && is_own_lock(exec))
         return 0;
+    if (request->op == KV_OP_LOCKS && lists_all_locks(exec))
+        return 0;
+    if (request->op == KV_OP_LOCK && fencing_tests_freed_inode(exec))
+        return 0;
+
+    /* If the slot check passes the request on after all, the recheck authorizes it before the handler runs. */
     if (is_left_to_slot_check(exec)) {
         exec->authz.needs_recheck = true;
         return 0;
     }
+
     if (request->op == KV_OP_LOCK && !(request->options & KV_OPT_SHARED))
         rule.node = PERM_WRITE;
+
     int rc = 0;
-    if (!strchr(info->args, 'n')) {
+    bool has_inode_list = !strchr(info->args, 'n');
+    if (has_inode_list) {
         for (size_t i = 0; rc == 0 && i < request->inode_count; i++) {
             liveness_report(LIVENESS_ITEM_BYTES);
             rc = check_ref(exec, &request->inodes[i], rule.node, rule.flags);
         }
         return rc;
     }
+
     rc = check_ref(exec, &request->inode, rule.node, rule.flags);
     return rc == 0 && rule.target ? check_ref(exec, &request->target, rule.target, rule.flags) : rc;
 }

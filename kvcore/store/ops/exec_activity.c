@@ -63,8 +63,25 @@ static void accept_cache_lease(struct exec *exec, uint32_t ms)
     exec_log_session(exec, SESSION_STARTED, resumable);
 }
 
+/* Ignores a text that is not a release number, because terminals and web pages show it. */
+static void accept_release(struct session *session, struct bytes feature)
+{
+    const struct bytes prefix = bytes_of("release=");
+    char release[sizeof session->release] = "";
+    if (feature.len < prefix.len || memcmp(feature.data, prefix.data, prefix.len) != 0)
+        return;
+    size_t len = feature.len - prefix.len;
+    if (len >= sizeof release)
+        return;
+
+    memcpy(release, feature.data + prefix.len, len);
+    if (strspn(release, "0123456789abcdefghijklmnopqrstuvwxyz.+-~") == len)
+        memcpy(session->release, release, sizeof release);
+}
+
 int exec_SUPPORTS(struct exec *exec)
 {
+    accept_release(exec->session, exec->request->name);
     uint32_t restarts = parse_feature(exec->request->name, "restarts=", 1, UINT32_MAX);
     if (restarts)
         exec->session->restarts = restarts;
@@ -72,6 +89,7 @@ int exec_SUPPORTS(struct exec *exec)
     exec->session->supports_spread |= bytes_equal(exec->request->name, bytes_of("spread"));
     exec->session->supports_logged |= bytes_equal(exec->request->name, bytes_of("logged"));
     exec->session->supports_closes |= bytes_equal(exec->request->name, bytes_of("closes"));
+    exec->session->supports_streams |= bytes_equal(exec->request->name, bytes_of("streams"));
     exec->session->lease_client.supports_file_cache |= bytes_equal(exec->request->name, bytes_of("file_cache"));
     exec->session->lease_client.supports_trees |= bytes_equal(exec->request->name, bytes_of("trees"));
     exec->session->lease_client.supports_xattr_digests |= bytes_equal(exec->request->name, bytes_of("xattr_digests"));

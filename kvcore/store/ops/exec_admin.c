@@ -5,6 +5,7 @@
 #include "kvcore/base/utf8.h"
 #include "kvcore/rpc/config_op.h"
 #include "kvcore/store/exec/entries.h"
+#include "kvcore/store/exec/store_tier.h"
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/ops/status.h"
@@ -118,8 +119,9 @@ static void add_limit(const struct tree *tree, const struct dir_limit *limit, st
     fields_label(fields, "directory", bytes_of(label));
     fields_gauge(fields, "limits.used_bytes", dir_limit_used(tree, limit), "Bytes that count towards the limit.");
     fields_gauge(fields, "limits.max_bytes", limit->max_bytes, "The limit of the directory.");
-    fields_counter(fields, "limits.evicted", limit->evicted, "Files evicted because of the limit.");
-    fields_counter(fields, "limits.rejected", limit->rejected, "Writes rejected because of the limit.");
+    fields_counter(fields, "limits.evicted", limit->evicted, "Files that this node has evicted because of the limit.");
+    fields_counter(fields, "limits.rejected", limit->rejected,
+                   "Writes that this node has rejected because of the limit.");
     fields_label_end(fields);
 }
 
@@ -132,17 +134,21 @@ static void add_limits(const struct store *store, struct bytes prefix, struct kv
     struct tree *tree = store->state.tree;
     uint64_t count = tree->limits.count, shown = 0;
     char key[KEY_BYTES_MAX];
+
+    /* With a prefix, the loop visits every limit: it counts the matches, and always shows the prefix's own limit. */
     for (const struct dir_limit *limit = dir_limit_next(tree, 0); limit && (prefix.len || shown < SHOWN_MAX);
          limit = dir_limit_next(tree, limit->id)) {
         const struct inode *dir = tree_find(tree, limit->id);
         int len = tree_key_of(dir, key);
         bool is_prefix = len == (int)prefix.len, is_below = len > (int)prefix.len && key[prefix.len] == '/';
         bool matches = prefix.len ? (is_prefix || is_below) && memcmp(key, prefix.data, prefix.len) == 0 : len >= 0;
+
         if (!matches || (ownership->map && !slot_set_has(&ownership->owned, tree_slot_of(tree, dir))))
             count--;
         else if (shown++ < SHOWN_MAX || is_prefix)
             add_limit(tree, limit, bytes_make(key, (size_t)len), fields);
     }
+
     fields_gauge(fields, "limits.count", count, "Directories with a limit.");
     fields_export_as(fields, "limits.directories");
 }
@@ -154,7 +160,7 @@ void store_add_info(struct store *store, struct kv_fields *fields)
                       store_is_ready(store, &reason));
     fields_gauge(fields, "server.index", state_version(&store->state, store->state.index), "Index of the last write.");
     fields_gauge(fields, "memory.used_bytes", store->state.tree->mem.used, "Memory used by inodes, names and values.");
-    fields_gauge(fields, "memory.not_counted_bytes", store->state.tree->mem.used - store_used(store),
+    fields_gauge(fields, "memory.not_counted_bytes", store->state.tree->mem.used - store_memory_used(store),
                  "Used memory that is about to be freed, and does not count against the limit.");
     fields_gauge(fields, "memory.name_index_bytes", store->state.tree->order_mem.used,
                  "Memory for sorted listings of large directories, in addition to the used memory.");
@@ -163,14 +169,16 @@ void store_add_info(struct store *store, struct kv_fields *fields)
     fields_gauge(fields, "keyspace.nodes", store->state.tree->inode_count, "Inodes, including the root.");
     fields_export_as(fields, "keyspace.inodes");
     fields_gauge(fields, "keyspace.held", store->holder_counts.count, "Unlinked inodes that sessions hold.");
-    fields_gauge(fields, "keyspace.in_use", store->open_inodes.local, "Inodes that mounts report as in use.");
+    fields_gauge(fields, "keyspace.in_use", store->open_inodes.local,
+                 "Inodes in use, summed over the mounts' last reports.");
     fields_gauge(fields, "keyspace.expiring", expiry_count(&store->state.tree->expiry), "Inodes with an expiry time.");
     fields_counter(fields, "keyspace.hits", store->stats.hits, "Keys that a read has found.");
     fields_counter(fields, "keyspace.misses", store->stats.misses, "Keys that a read has not found.");
     fields_counter(fields, "keyspace.expired", store->stats.expired, "Inodes removed by expiry.");
-    fields_counter(fields, "keyspace.evicted", store->stats.evicted, "Files evicted for maxmemory or for a limit.");
+    fields_counter(fields, "keyspace.evicted", store->stats.evicted,
+                   "Files evicted for maxmemory or for a directory's limit.");
     fields_counter(fields, "keyspace.evicted_dirs", store->stats.evicted_dirs,
-                   "Directories evicted for maxmemory or for a limit.");
+                   "Directories evicted for maxmemory or for a directory's limit.");
     fields_counter(fields, "keyspace.evicted_by_maxmemory", store->ghosts.evicted,
                    "Files and directories evicted for maxmemory, and not for a directory's limit.");
     fields_gauge(fields, "keyspace.evicted_missed_percent", ghosts_missed_percent(&store->ghosts),
@@ -214,6 +222,8 @@ int exec_READY(struct exec *exec)
     struct errmsg reason;
     struct kv_fields fields = exec_fields(exec, bytes_of(""));
     readiness_add_fields(&fields, store_is_ready(exec->store, &reason), &reason);
+    if (role_condition(&exec->store->role, exec->store->state.ownership.map).suspended_reason)
+        fields_number(&fields, "suspended", 1);
     return fields_finish(&fields, exec->reply);
 }
 
@@ -277,16 +287,21 @@ struct space {
 static struct space space_of_store(struct store *store)
 {
     const struct tree *tree = store->state.tree;
-    uint64_t used = tree->mem.used - tree->mem.retained, max = store->options.memory_bytes_max;
+    uint64_t used = tree->mem.used - tree->mem.retained + tree->cold.bytes, max = store_max_size(store);
     struct store_storage *storage = store->storage;
     uint64_t disk_free = storage && storage->free_bytes ? storage->free_bytes(storage) : UINT64_MAX;
+    if (store->tier && disk_free) /* the log and the snapshots hold only what is in memory */
+        disk_free = UINT64_MAX;
     uint64_t left = MIN(max - MIN(used, max), disk_free);
+
+    /* A write to a cache may replace everything that is not protected from eviction. */
     enum evict_policy policy = store->evict.policy;
     bool evicts = policy != EVICT_NONE && (policy != EVICT_TTL || expiry_count(&tree->expiry));
     uint64_t kept = evicts ? evict_protected_bytes(&store->evict) : used;
     uint64_t writable = MIN(kept < used && kept < max ? max - kept : left, disk_free);
+
     uint64_t evictable = eviction_evictable_bytes(store, NULL);
-    uint64_t available = evictable ? MIN(max - MIN(store_used(store) - evictable, max), disk_free) : left;
+    uint64_t available = evictable ? MIN(max - MIN(store_size(store) - evictable, max), disk_free) : left;
     return (struct space){used + left, left, tree->inode_count + left / INODE_TYPICAL_BYTES, writable, available};
 }
 
@@ -309,16 +324,31 @@ static bool apply_limit(struct exec *exec, uint64_t id, struct space *space)
     return true;
 }
 
+/* Inodes stay in memory, so the free space in a bucket does not count for them. */
+static uint64_t free_inodes_in_memory(const struct store *store)
+{
+    uint64_t limit = store_limit(store);
+    return (limit - MIN(limit, store_tier_unmovable_bytes(store))) / INODE_TYPICAL_BYTES;
+}
+
 int exec_STATFS(struct exec *exec)
 {
     struct space space = space_of_store(exec->store);
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     if (exec->request->options & KV_OPT_ID && apply_limit(exec, exec->request->inode.id, &space))
         fields_number(&fields, "limited", 1);
+
+    uint64_t free_inodes = space.free_bytes / INODE_TYPICAL_BYTES;
+    if (exec->store->tier) {
+        uint64_t room = free_inodes_in_memory(exec->store);
+        free_inodes = MIN(free_inodes, room);
+        space.total_inodes = MIN(space.total_inodes, exec->tree->inode_count + room);
+    }
+
     fields_number(&fields, "bytes_total", space.total_bytes);
     fields_number(&fields, "bytes_free", space.free_bytes);
     fields_number(&fields, "nodes_total", space.total_inodes);
-    fields_number(&fields, "nodes_free", space.free_bytes / INODE_TYPICAL_BYTES);
+    fields_number(&fields, "nodes_free", free_inodes);
     fields_number(&fields, "name_bytes_max", NAME_BYTES_MAX);
     fields_number(&fields, "bytes_writable", space.writable_bytes);
     fields_number(&fields, "bytes_available", space.available_bytes);

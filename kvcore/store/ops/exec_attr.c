@@ -11,6 +11,7 @@
 #include "kvcore/store/ops/integer.h"
 #include "kvcore/tree/dir_policy.h"
 
+#include <stdckdint.h>
 #include <stdio.h>
 
 static int truncate_to(struct exec *exec, struct inode **inode, uint64_t size)
@@ -24,42 +25,63 @@ static int truncate_to(struct exec *exec, struct inode **inode, uint64_t size)
     return size == 0 ? exec_renew_ttl(exec, inode) : 0;
 }
 
-int exec_SETATTR(struct exec *exec)
+/* Returns the effect that sets the mode, owner and times of a `setattr`. Its mask is 0 if the request has none. */
+static struct effect attr_effect(const struct exec *exec, struct inode *inode)
 {
     const struct kv_request *request = exec->request;
-    struct inode *inode;
-    int rc = exec_find_inode(exec, &request->inode, &inode);
-    bool was_writable = rc == 0 && inode->mode & 0222;
-    if (rc == 0 && request->options & KV_OPT_SIZE && inode_is_file(inode) && request->size > inode_size(inode))
-        exec_charge_value(exec, inode, request->size, 0);
-    if (rc == 0 && request->options & KV_OPT_SIZE)
-        rc = exec_admit(exec, tree_truncate_cost(inode, request->size));
-    if (rc == 0 && request->options & KV_OWNER_OPTIONS)
-        rc = exec_make_permanent(exec, inode);
-    if (rc == 0)
-        rc = exec_drop_setid(exec, &inode);
-    if (rc == 0 && request->options & KV_OPT_SIZE)
-        rc = truncate_to(exec, &inode, request->size);
-    if (rc == 0 && request->options & KV_OPT_MODE)
-        rc = exec_chmod_acl(exec, &inode, request->mode);
-    if (rc < 0)
-        return rc;
     struct effect effect = exec_inode_effect(exec, EFFECT_ATTR, inode);
     effect.mode = exec_permitted_mode(exec, inode, request->mode);
     effect.uid = request->uid;
     effect.gid = request->gid;
     effect.atime_ns = request->options & KV_OPT_ATIME_NOW ? exec->now_ns : request->atime_ns;
     effect.mtime_ns = request->options & KV_OPT_MTIME_NOW ? exec->now_ns : request->mtime_ns;
-    effect.mask = (request->options & KV_OPT_MODE ? EFFECT_MODE : 0) |
-                  (request->options & KV_OPT_UID ? EFFECT_UID : 0) | (request->options & KV_OPT_GID ? EFFECT_GID : 0) |
-                  (request->options & (KV_OPT_ATIME | KV_OPT_ATIME_NOW) ? EFFECT_ATIME : 0) |
-                  (request->options & (KV_OPT_MTIME | KV_OPT_MTIME_NOW) ? EFFECT_MTIME : 0);
-    if (effect.mask || !(request->options & KV_OPT_SIZE)) { /* a chown(2) that changes nothing updates the ctime */
+
+    effect.mask |= request->options & KV_OPT_MODE ? EFFECT_MODE : 0;
+    effect.mask |= request->options & KV_OPT_UID ? EFFECT_UID : 0;
+    effect.mask |= request->options & KV_OPT_GID ? EFFECT_GID : 0;
+    effect.mask |= request->options & (KV_OPT_ATIME | KV_OPT_ATIME_NOW) ? EFFECT_ATIME : 0;
+    effect.mask |= request->options & (KV_OPT_MTIME | KV_OPT_MTIME_NOW) ? EFFECT_MTIME : 0;
+    return effect;
+}
+
+/* Changes the size, mode, owner and times that the options name, in one record. */
+int exec_SETATTR(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct inode *inode;
+    int rc = exec_find_inode(exec, &request->inode, &inode);
+    if (rc < 0)
+        return rc;
+    bool was_writable = inode->mode & 0222;
+
+    /* Only a new size needs admission, so chmod, chown and touch work in a full store. */
+    bool sets_size = request->options & KV_OPT_SIZE;
+    if (sets_size && inode_is_file(inode) && request->size > inode_size(inode))
+        exec_charge_value(exec, inode, request->size, 0);
+    if (sets_size)
+        rc = exec_admit(exec, tree_truncate_cost(inode, request->size));
+
+    /* These effects come first, so that the request's own mode and times override what they change. */
+    if (rc == 0 && request->options & KV_OWNER_OPTIONS)
+        rc = exec_make_permanent(exec, inode);
+    if (rc == 0)
+        rc = exec_drop_setid(exec, &inode);
+    if (rc == 0 && sets_size)
+        rc = truncate_to(exec, &inode, request->size);
+    if (rc == 0 && request->options & KV_OPT_MODE)
+        rc = exec_chmod_acl(exec, &inode, request->mode);
+    if (rc < 0)
+        return rc;
+
+    struct effect effect = attr_effect(exec, inode);
+    if (effect.mask || !sets_size) { /* a chown(2) that changes nothing updates the ctime */
         rc = exec_apply(exec, &effect);
         if (rc < 0)
             return rc;
         inode = effect.ret_inode;
     }
+
+    /* A program that makes its new directory read-only has finished writing it (entries.h). */
     if (was_writable && !(inode->mode & 0222))
         entries_publish(exec, inode);
     exec_reply_attr(exec, inode);
@@ -87,6 +109,7 @@ static bool is_entry(const struct exec *exec, const struct inode *inode)
     return applies || inode_get_xattr(inode, bytes_of(XATTR_DIR_FLAGS), &(struct bytes){0});
 }
 
+/* Replies with a virtual xattr. Returns -ENODATA if the name is unknown, or does not apply to this inode. */
 static int get_virtual(struct exec *exec, const struct inode *inode, struct bytes name)
 {
     if (bytes_equal(name, bytes_of(XATTR_VERSION)))
@@ -97,15 +120,20 @@ static int get_virtual(struct exec *exec, const struct inode *inode, struct byte
         return inode_is_dir(inode) && dir_policy_flags(inode) & DIR_TRANSIENT ? reply_number(exec, 1) : -ENODATA;
     if (bytes_equal(name, bytes_of(XATTR_ENTRY)))
         return is_entry(exec, inode) ? reply_number(exec, 1) : -ENODATA;
+
     struct bytes value;
     if (bytes_equal(name, bytes_of(XATTR_MAPPED)))
         return inode_get_xattr(inode, name, &value) ? exec_reply_bytes(exec, value) : -ENODATA;
+
+    /* The usage depends on every write below the directory. Of a spread directory, this shard knows only a part. */
     if (bytes_equal(name, bytes_of(XATTR_USAGE))) {
         exec_record_read_all(exec);
         file_counts_apply_deferred(exec->tree);
         bool is_local = inode_is_dir(inode) && !(exec->store->state.ownership.map && tree_spread_of(exec->tree, inode));
         return is_local ? reply_number(exec, file_counts_bytes(exec->tree, inode)) : -ENODATA;
     }
+
+    /* The time to live is in seconds, rounded up, so that an inode that still exists never shows 0. */
     int64_t expires_ns = bytes_equal(name, bytes_of(XATTR_TTL)) ? exec_expires_ns(exec, inode) : INT64_MAX;
     if (expires_ns == INT64_MAX)
         return -ENODATA;
@@ -168,7 +196,7 @@ static int set_virtual(struct exec *exec, struct inode *inode, struct bytes name
     int64_t seconds;
     if (exec_parse_integer(value, &seconds) < 0)
         return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_TTL " takes a number of seconds");
-    if (__builtin_mul_overflow(seconds, 1000, &seconds))
+    if (ckd_mul(&seconds, seconds, 1000))
         return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_TTL ": the time is out of range");
     int rc = exec_check_keeps_limits(exec, inode);
     return rc < 0 ? rc : exec_set_ttl(exec, inode, seconds);
@@ -229,11 +257,46 @@ static int remove_evict(struct exec *exec, uint64_t id, struct bytes kept)
     return rc;
 }
 
+/* Charges and admits the request's xattr. The sizes include its name, and old_bytes is 0 for a new xattr. */
+static int admit_xattr(struct exec *exec, const struct inode *inode, uint64_t old_bytes, uint64_t new_bytes)
+{
+    struct bytes name = exec->request->name;
+
+    /* An operator must be able to change the settings inside a directory that is full. */
+    if (new_bytes > old_bytes && !dir_policy_is_setting(name))
+        exec_charge_names(exec, inode, new_bytes - old_bytes);
+
+    uint64_t cost = inode_ext_cost(inode) + new_bytes;
+    if (bytes_equal(name, bytes_of(XATTR_LIMIT)))
+        cost += dir_limit_cost(exec->tree, inode);
+
+    /* If a full shard rejected what the owner of the name has accepted, the copies would differ. The memory that this
+     * takes is limited by SPREAD_DIRS_MAX and XATTR_TOTAL_BYTES_MAX. */
+    return is_secondary_copy(exec, inode) ? 0 : exec_admit(exec, cost);
+}
+
+/* Stores an admitted xattr that is neither virtual nor an ACL. */
+static int apply_xattr(struct exec *exec, struct inode *inode, struct bytes name, struct bytes value)
+{
+    /* Release 0.3.0 would read the value "entries" as "never", so that value is stored under another name. */
+    struct effect effect = exec_inode_effect(exec, EFFECT_SET_XATTR, inode);
+    bool is_evict = bytes_equal(name, bytes_of(XATTR_EVICT));
+    effect.name = is_evict && bytes_equal(value, bytes_of("entries")) ? bytes_of(XATTR_EVICT_ENTRIES) : name;
+    effect.value = value;
+    int rc = exec_apply(exec, &effect);
+    if (rc < 0)
+        return rc;
+
+    if (dir_policy_is_setting(name))
+        entries_after_setting(exec, tree_find(exec->tree, effect.id));
+    return is_evict ? remove_evict(exec, effect.id, effect.name) : 0;
+}
+
+/* Sets a virtual xattr, a directory's setting, an ACL or an ordinary xattr. */
 int exec_SETXATTR(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct inode *inode;
-    struct bytes old, value = request->value;
     int rc = check_xattr_name(request->name);
     if (rc == 0)
         rc = exec_find_inode(exec, &request->inode, &inode);
@@ -241,10 +304,16 @@ int exec_SETXATTR(struct exec *exec)
         return rc;
     if (request->value.len > XATTR_VALUE_BYTES_MAX)
         return -E2BIG;
+
     if (shown_xattrs_is_virtual(request->name))
         return set_virtual(exec, inode, request->name, request->value);
+
+    /* A setting is stored without the white space around it. */
+    struct bytes value = request->value;
     if (dir_policy_is_setting(request->name) && (rc = exec_check_setting(exec, inode, request->name, &value)) < 0)
         return rc;
+
+    struct bytes old;
     const struct inode_ext *ext = inode_ext(inode);
     bool exists = ext && xattrs_get(ext->xattrs, dir_policy_stored_name(inode, request->name), &old);
     if (request->options & KV_OPT_NX && exists)
@@ -253,30 +322,16 @@ int exec_SETXATTR(struct exec *exec)
         return -ENODATA;
     if (is_protected_limit(request))
         return exec_reject_limit_change(exec);
-    uint64_t old_bytes = exists ? request->name.len + old.len : 0, new_bytes = request->name.len + value.len;
-    /* An operator must be able to change the settings inside a directory that is full. */
-    if (new_bytes > old_bytes && !dir_policy_is_setting(request->name))
-        exec_charge_names(exec, inode, new_bytes - old_bytes);
-    uint64_t cost = inode_ext_cost(inode) + new_bytes;
-    if (bytes_equal(request->name, bytes_of(XATTR_LIMIT)))
-        cost += dir_limit_cost(exec->tree, inode);
-    /* If a full shard rejected what the owner of the name has accepted, the copies would differ. The memory that this
-     * takes is limited by SPREAD_DIRS_MAX and XATTR_TOTAL_BYTES_MAX. */
-    rc = is_secondary_copy(exec, inode) ? 0 : exec_admit(exec, cost);
+
+    rc = admit_xattr(exec, inode, exists ? request->name.len + old.len : 0, request->name.len + value.len);
     if (rc == 0)
         rc = exec_make_permanent(exec, inode);
     if (rc < 0)
         return rc;
+
     if (exec_is_acl(request->name))
         return exec_set_acl(exec, inode, request->name, request->value);
-    struct effect effect = exec_inode_effect(exec, EFFECT_SET_XATTR, inode);
-    bool is_evict = bytes_equal(request->name, bytes_of(XATTR_EVICT));
-    effect.name = is_evict && bytes_equal(value, bytes_of("entries")) ? bytes_of(XATTR_EVICT_ENTRIES) : request->name;
-    effect.value = value;
-    rc = exec_apply(exec, &effect);
-    if (rc == 0 && dir_policy_is_setting(request->name))
-        entries_after_setting(exec, tree_find(exec->tree, effect.id));
-    return rc == 0 && is_evict ? remove_evict(exec, effect.id, effect.name) : rc;
+    return apply_xattr(exec, inode, request->name, value);
 }
 
 int exec_LISTXATTR(struct exec *exec)
@@ -317,6 +372,18 @@ int exec_XATTRS(struct exec *exec)
     return rc < 0 ? rc : exec_reply_bytes(exec, buf_bytes(set));
 }
 
+/* Only two virtual xattrs can be removed. XATTR_ENTRY dissolves the entry, and XATTR_TTL clears the expiry. */
+static int remove_virtual(struct exec *exec, struct inode *inode, struct bytes name)
+{
+    if (bytes_equal(name, bytes_of(XATTR_ENTRY))) {
+        bool may_be_entry = dir_policy_may_be_entry(inode) && dir_policy_is_below_top_level(exec->tree, inode);
+        return may_be_entry ? entries_dissolve(exec, inode) : -ENODATA;
+    }
+    if (bytes_equal(name, bytes_of(XATTR_TTL)))
+        return inode->flags & INODE_EXPIRES ? exec_set_expiry(exec, &inode, INT64_MAX) : -ENODATA;
+    return -EPERM;
+}
+
 int exec_REMOVEXATTR(struct exec *exec)
 {
     struct inode *inode;
@@ -325,21 +392,18 @@ int exec_REMOVEXATTR(struct exec *exec)
         rc = exec_find_inode(exec, &exec->request->inode, &inode);
     if (rc < 0)
         return rc;
+
     if (is_protected_limit(exec->request)) {
         struct bytes limit;
         return inode_get_xattr(inode, exec->request->name, &limit) ? exec_reject_limit_change(exec) : -ENODATA;
     }
-    if (shown_xattrs_is_virtual(exec->request->name)) {
-        if (bytes_equal(exec->request->name, bytes_of(XATTR_ENTRY)))
-            return dir_policy_may_be_entry(inode) && dir_policy_is_below_top_level(exec->tree, inode)
-                       ? entries_dissolve(exec, inode)
-                       : -ENODATA;
-        if (!bytes_equal(exec->request->name, bytes_of(XATTR_TTL)))
-            return -EPERM;
-        return inode->flags & INODE_EXPIRES ? exec_set_expiry(exec, &inode, INT64_MAX) : -ENODATA;
-    }
+    if (shown_xattrs_is_virtual(exec->request->name))
+        return remove_virtual(exec, inode, exec->request->name);
+
     struct effect effect = exec_inode_effect(exec, EFFECT_REMOVE_XATTR, inode);
     effect.name = dir_policy_stored_name(inode, exec->request->name);
     rc = exec_apply(exec, &effect);
+
+    /* If the directory also has the other form of user.kv.evict, that would now take effect (dir_policy.h). */
     return rc == 0 && bytes_equal(effect.name, bytes_of(XATTR_EVICT)) ? remove_evict(exec, effect.id, effect.name) : rc;
 }

@@ -37,23 +37,30 @@ static int rewrite(struct exec *exec, struct inode *inode)
     return 0;
 }
 
+/* Writes part of an existing file, and replies with its new size. */
 int exec_WRITE(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct inode *inode;
     int rc = exec_find_file(exec, &request->inode, &inode);
-    if (rc == 0 && request->options & KV_OPT_SIZE && inode_size(inode) < request->size)
+    if (rc < 0)
+        return rc;
+
+    /* With the option `size`, a pipelined write leaves no hole if an earlier one has failed. */
+    if (request->options & KV_OPT_SIZE && inode_size(inode) < request->size)
         return kv_reply_fail(exec->reply, -ERANGE, "write: the file is shorter than the option size requires");
-    if (rc == 0 && request->options & KV_OPT_TRUNCATE)
+    if (request->options & KV_OPT_TRUNCATE)
         return rewrite(exec, inode);
-    if (rc == 0)
-        rc = exec_admit_growth(exec, inode, request->offset + request->value.len,
-                               tree_write_cost(inode, request->offset, request->value.len));
+
+    rc = exec_admit_growth(exec, inode, request->offset + request->value.len,
+                           tree_write_cost(inode, request->offset, request->value.len));
     if (rc == 0)
         rc = exec_drop_setid(exec, &inode);
     if (rc < 0)
         return rc;
+
     if (request->value.len) {
+        /* Like `set`, a write that replaces all contents restarts the default time to live. */
         bool replaces = request->offset == 0 && inode_size(inode) > 0 && request->value.len >= inode_size(inode);
         struct effect effect = exec_inode_effect(exec, EFFECT_WRITE, inode);
         effect.offset = request->offset;
@@ -65,6 +72,7 @@ int exec_WRITE(struct exec *exec)
         if (rc < 0)
             return rc;
     }
+
     exec_reply_uint(exec, inode_size(inode));
     return 0;
 }
@@ -97,6 +105,7 @@ static struct effect fallocate_effect(const struct exec *exec, const struct inod
     return effect;
 }
 
+/* Extends a file, punches a hole or zeroes a range, and replies with the new size. */
 int exec_FALLOCATE(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -105,25 +114,32 @@ int exec_FALLOCATE(struct exec *exec)
     int rc = exec_find_file(exec, &request->inode, &inode);
     if (rc < 0)
         return rc;
+
     if (request->length == 0)
         return kv_reply_fail(exec->reply, -EINVAL, "fallocate: the length must not be 0");
     if (request->options & KV_OPT_HOLE && request->options & KV_OPT_ZERO)
         return kv_reply_fail(exec->reply, -EINVAL, "fallocate: the options hole and zero are mutually exclusive");
     if (is_too_long(request->offset, request->length))
         return -EFBIG;
+
     struct effect effect = fallocate_effect(exec, inode, &cost);
+    if (exec->store->tier && effect.kind == EFFECT_TRUNCATE && cost <= store_max_size(exec->store))
+        exec->granted_bytes = cost; /* the data will pass through the memory, and need not fit there at once */
     if (effect.kind == EFFECT_PUNCH && !effect.flags) /* a limit never prevents freeing space */
         rc = exec_admit(exec, cost);
     else
         rc = exec_admit_growth(exec, inode, request->offset + request->length, cost);
     if (rc == 0)
         rc = exec_drop_setid(exec, &inode);
+
+    /* The effect gets its inode only now, because exec_drop_setid may have moved that in memory. */
     effect.id = inode->id;
     effect.cached_inode = inode;
     if (rc == 0)
         rc = exec_apply(exec, &effect);
     if (rc < 0)
         return rc;
+
     exec_reply_uint(exec, inode_size(effect.ret_inode));
     return 0;
 }
@@ -168,8 +184,11 @@ static int copy(struct exec *exec, struct inode *target, uint64_t source_id, uin
     effect.source = source_id;
     effect.source_offset = request->offset;
     effect.length = copy_part(request, length, &cost);
+    const struct inode *source = tree_find(exec->tree, source_id);
+    cost += cold_copy_cost(inode_cold(source), effect.source_offset, effect.length);
+
     /* Shared chunks take no memory, but each file is charged for them. */
-    uint64_t stored = inode_stored_bytes(tree_find(exec->tree, source_id)), end = effect.offset + effect.length;
+    uint64_t stored = inode_stored_bytes(source), end = effect.offset + effect.length;
     uint64_t added =
         request->offset % CHUNK_BYTES == effect.offset % CHUNK_BYTES ? MIN(stored, effect.length) : effect.length;
     exec_charge_value(exec, target, MAX(end, inode_size(target)), added + 2 * CHUNK_BYTES);

@@ -94,7 +94,7 @@ static bool measure_file(struct walk *walk, const struct inode *file, const stru
     if (walk->file.id != file->id) {
         walk->file.id = file->id;
         walk->file.next_chunk = 0;
-        walk->file.bytes = footprint_of_inode(walk->exec->tree, file);
+        walk->file.bytes = footprint_of_inode(walk->exec->tree, file) + inode_cold_bytes(file);
     }
     if (file->flags & INODE_ROPE) {
         size_t chunks = rope_add_memory(&inode_ext(file)->rope, PAGE_WORK, &walk->file.next_chunk, &walk->file.bytes);
@@ -331,6 +331,7 @@ static int reply_with_page(struct walk *walk, bool is_complete)
     return fields_finish_rows(&fields, walk->exec->reply);
 }
 
+/* Walks one page of the subtree, and replies with the entries that it has completed and the sums so far. */
 int exec_DU(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -340,16 +341,21 @@ int exec_DU(struct exec *exec)
     int rc = exec_find_inode(exec, &request->inode, &top);
     if (rc < 0)
         return rc;
+
+    /* A user with `monitor` may see the sizes of all keys. For other users, only readable keys count. */
     struct walk walk = {.exec = exec,
                         .user = observation_is_allowed(exec->user) ? NULL : exec->user,
                         .depth = request->length,
                         .readable_level = SIZE_MAX};
     if (inode_is_dir(top))
         set_dir(&walk, top);
+
+    /* Only the first page counts the top directory, because a cursor's sums already include it. */
     if (request->options & KV_OPT_CURSOR && decode_cursor(&walk, request->after) < 0)
         return kv_reply_fail(exec->reply, -EINVAL, "du: the cursor does not come from a du with this depth");
     if (walk.dir && !(request->options & KV_OPT_CURSOR))
         count_open_dir(&walk);
+
     bool is_complete = walk.dir ? walk_page(&walk) : measure_file(&walk, top, inode_first_dentry(top), &walk.sums[0]);
     rc = walk.error ? walk.error : reply_with_page(&walk, is_complete);
     buf_close(&walk.entries);

@@ -7,6 +7,7 @@
 #include "kvcore/store/ops/integer.h"
 #include "kvcore/store/ops/overwrite.h"
 
+#include <stdckdint.h>
 #include <stdio.h>
 
 #define AT_END UINT64_MAX
@@ -22,14 +23,18 @@ static int file_to_write(struct exec *exec, uint64_t offset, struct inode **ret_
         return rc;
     if (lookup.inode && !inode_is_file(lookup.inode))
         return inode_is_dir(lookup.inode) ? -EISDIR : -EINVAL;
+
     if (offset == AT_END)
         offset = lookup.inode ? inode_size(lookup.inode) : 0;
     if (offset > VALUE_BYTES_MAX || length > VALUE_BYTES_MAX - offset)
         return -EFBIG;
+
     *ret_inode = lookup.inode;
     if (lookup.inode)
         return exec_admit_growth(exec, lookup.inode, length ? offset + length : 0,
                                  tree_write_cost(lookup.inode, offset, length));
+
+    /* The file and its value are admitted together, so that a full store does not leave an empty file behind. */
     exec_charge_create(exec, &lookup, S_IFREG, charges_of_first_write(offset, length));
     rc = exec_admit(exec, exec_create_cost(exec, &lookup, S_IFREG, offset % CHUNK_BYTES + length));
     return rc < 0 ? rc : exec_create(exec, &lookup, S_IFREG, 0644, (struct bytes){0}, 0, ret_inode);
@@ -55,8 +60,7 @@ int exec_write_value(struct exec *exec, struct inode *inode, uint64_t offset, st
 static int expiry_time(struct exec *exec, int64_t ttl_ms, int64_t *ret_ns)
 {
     int64_t ns;
-    if (__builtin_mul_overflow(ttl_ms, 1000000, &ns) || __builtin_add_overflow(ns, exec->expiry_now_ns, &ns) ||
-        ns == INT64_MAX)
+    if (ckd_mul(&ns, ttl_ms, 1000000) || ckd_add(&ns, ns, exec->expiry_now_ns) || ns == INT64_MAX)
         return kv_reply_fail(exec->reply, -EINVAL, "%s: a time to live of %lld ms is out of range",
                              kv_op_info(exec->request->op)->name, (long long)ttl_ms);
     *ret_ns = ns;
@@ -144,14 +148,19 @@ int exec_APPEND(struct exec *exec)
 
 static int integer_of(struct exec *exec, const struct inode *inode, int64_t *ret_number)
 {
-    struct bytes pieces[2];
-    uint64_t bytes;
-    size_t count = tree_value(inode, 0, INTEGER_TEXT_BYTES, pieces, 2, &bytes);
-    if (bytes == 0) {
+    char text[INTEGER_TEXT_BYTES];
+    uint64_t size = inode_size(inode);
+    if (size == 0) {
         *ret_number = 0;
         return 0;
     }
-    if (count != 1 || inode_size(inode) > INTEGER_TEXT_BYTES || exec_parse_integer(pieces[0], ret_number) < 0)
+
+    /* Even a short value has several pieces if a part of it is in the bucket. */
+    struct bytes piece;
+    for (uint64_t at = 0, bytes; size <= sizeof text && tree_value(inode, at, size, &piece, 1, &bytes); at += bytes)
+        memcpy(text + at, piece.data, piece.len);
+
+    if (size > sizeof text || exec_parse_integer(bytes_make(text, size), ret_number) < 0)
         return kv_reply_fail(exec->reply, -EINVAL, "incr: the value is not a 64-bit integer");
     return 0;
 }
@@ -169,7 +178,7 @@ int exec_INCR(struct exec *exec)
         return inode_is_dir(lookup.inode) ? -EISDIR : -EINVAL;
     if (lookup.inode && (rc = integer_of(exec, lookup.inode, &number)) < 0)
         return rc;
-    if (__builtin_add_overflow(number, request->delta, &number))
+    if (ckd_add(&number, number, request->delta))
         return kv_reply_fail(exec->reply, -ERANGE, "incr: the result does not fit in 64 bits");
     char text[INTEGER_BYTES];
     int len = snprintf(text, sizeof text, "%lld", (long long)number);

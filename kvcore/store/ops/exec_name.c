@@ -5,6 +5,7 @@
 #include "kvcore/store/exec/charges.h"
 #include "kvcore/store/exec/dir_filter.h"
 #include "kvcore/store/exec/entries.h"
+#include "kvcore/store/exec/store_tier.h"
 #include "kvcore/store/ops/handlers.h"
 
 enum {
@@ -35,12 +36,12 @@ static int find_parent(const struct exec *exec, const struct inode *inode, struc
     return 0;
 }
 
-/* Returns whether the reply to a stat includes the inode's value. */
+/* Returns whether the reply to a stat includes the inode's value. A lookup never waits for the bucket. */
 static bool wants_value(const struct exec *exec, const struct inode *inode)
 {
     bool has_value = inode_is_file(inode) || (S_ISLNK(inode->mode) && exec->session->lease_client.supports_targets);
     return exec->request->options & KV_OPT_VALUE && has_value && !exec->authz.is_traverse_only && inode_size(inode) &&
-           inode_size(inode) <= exec->request->limit;
+           inode_size(inode) <= exec->request->limit && store_is_in_memory(exec->store, inode);
 }
 
 /* Returns scratch memory for one page of results of `one_bytes` each. */
@@ -221,6 +222,7 @@ int exec_READLINK(struct exec *exec)
     return S_ISLNK(inode->mode) ? exec_reply_value(exec, inode, 0, SYMLINK_BYTES_MAX) : -EINVAL;
 }
 
+/* Adds a hard link, or gives a file from `tmpfile` its first name. */
 int exec_LINK(struct exec *exec)
 {
     struct inode *inode;
@@ -234,6 +236,8 @@ int exec_LINK(struct exec *exec)
         rc = exec_check_key(exec, &lookup);
     if (rc == 0 && inode_has_expired(inode, exec->expiry_now_ns)) /* like link(2) on a removed file */
         rc = -ENOENT;
+
+    /* A directory is not charged, because the effect rejects it with -EPERM. */
     if (rc == 0 && !inode_is_dir(inode))
         exec_charge_move(exec, inode, NULL, lookup.dir, NULL);
     if (rc == 0) /* the first name becomes a separate link, too */
@@ -241,6 +245,7 @@ int exec_LINK(struct exec *exec)
                                   inode_link_cost(lookup.name.len));
     if (rc < 0)
         return rc;
+
     struct effect effect = exec_effect(exec, EFFECT_LINK);
     effect.id = inode->id;
     effect.dir = lookup.dir->id;
@@ -250,6 +255,8 @@ int exec_LINK(struct exec *exec)
         rc = exec_apply(exec, &effect);
     if (rc < 0)
         return rc;
+
+    /* The link exists now, so none of these steps can fail the request. */
     exec_clear_creator(exec, effect.ret_inode);
     entries_after_add(exec, lookup.dir);
     exec_inherit_ttl(exec, &effect.ret_inode, NULL);
@@ -357,6 +364,20 @@ static void finish_rename(struct exec *exec, struct inode *dir, struct inode *in
     entries_publish(exec, inode);
 }
 
+/* Checks that KV_OPT_KEEP_LIMITS allows moving `source`, and exchanging or replacing `target`, which may be NULL. */
+static int check_rename_keeps_limits(struct exec *exec, const struct inode *source, const struct inode *target,
+                                     uint32_t flags)
+{
+    /* Only a directory can replace a directory, and only a directory has a limit. */
+    int rc = 0;
+    if (flags & EFFECT_EXCHANGE)
+        rc = exec_check_keeps_limits(exec, target);
+    else if (!(flags & EFFECT_NOREPLACE) && inode_is_dir(source))
+        rc = check_removal_keeps_limits(exec, target);
+    return rc == 0 ? exec_check_keeps_limits(exec, source) : rc;
+}
+
+/* Renames an inode atomically, like renameat2(2). The effect checks the rules that depend only on the tree. */
 int exec_RENAME(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -366,10 +387,14 @@ int exec_RENAME(struct exec *exec)
         rc = exec_lookup(exec, &request->target, false, &to);
     if (rc < 0)
         return rc;
+
     if (!from.inode)
         return -ENOENT;
-    if (!from.dir || !to.dir) /* the root, or a reference by id, has no name that could change */
-        return from.inode->id == ROOT_ID || (to.inode && to.inode->id == ROOT_ID) ? -EBUSY : -EINVAL;
+    if (!from.dir || !to.dir) { /* the root, or a reference by id, has no name that could change */
+        bool names_root = from.inode->id == ROOT_ID || (to.inode && to.inode->id == ROOT_ID);
+        return names_root ? -EBUSY : -EINVAL;
+    }
+
     rc = exec_check_kind(exec, from.inode);
     if (rc == 0)
         rc = exec_check_parent(&to);
@@ -377,6 +402,7 @@ int exec_RENAME(struct exec *exec)
         rc = exec_check_key(exec, &to);
     if (rc < 0)
         return rc;
+
     struct effect effect = exec_effect(exec, EFFECT_RENAME);
     effect.dir = from.dir->id;
     effect.name = from.name;
@@ -389,12 +415,9 @@ int exec_RENAME(struct exec *exec)
         return -EINVAL;
     if (from.inode == to.inode && !(effect.flags & (EFFECT_NOREPLACE | EFFECT_EXCHANGE)))
         return reply_held(exec, 0); /* rename(2) does nothing if both names refer to the same inode */
-    if (effect.flags & EFFECT_EXCHANGE)
-        rc = exec_check_keeps_limits(exec, to.inode);
-    else if (!(effect.flags & EFFECT_NOREPLACE) && inode_is_dir(from.inode))
-        rc = check_removal_keeps_limits(exec, to.inode);
-    if (rc == 0)
-        rc = exec_check_keeps_limits(exec, from.inode);
+
+    /* Removing an expired target is already an effect, so it must follow admission. */
+    rc = check_rename_keeps_limits(exec, from.inode, to.inode, effect.flags);
     if (rc == 0)
         rc = admit_rename(exec, &from, &to, effect.flags);
     if (rc == 0)
@@ -403,6 +426,8 @@ int exec_RENAME(struct exec *exec)
         rc = remove_or_replace(exec, &effect, to.inode);
     if (rc < 0)
         return rc;
+
+    /* A file that replaces another, as with `sed -i`, gets the default time to live even within one directory. */
     exec_inherit_ttl(exec, &effect.ret_inode, to.inode ? NULL : from.dir);
     finish_rename(exec, to.dir, effect.ret_inode);
     if (effect.flags & EFFECT_EXCHANGE && effect.ret_other) {
@@ -473,6 +498,7 @@ static void prefetch_dentries(struct dentry *const *found, size_t i, size_t coun
     }
 }
 
+/* Replies with one page of a directory's visible names, in bytewise order. Only the last page is empty. */
 int exec_LS(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -480,21 +506,29 @@ int exec_LS(struct exec *exec)
     int rc = find_directory(exec, &dir);
     if (rc < 0)
         return rc;
+
+    /* A removed directory keeps its entries until they are reaped, but no client may see them. */
     if (exec_is_dir_removed(exec, dir)) {
         reply_entries(exec, NULL, 0, KV_ENTRY_NAME);
         return 0;
     }
+
+    /* Sorting a large directory takes long, so the request may yield here. */
     rc = exec->authz.is_traverse_only ? dir_filter_prepare(exec, dir) : exec_prepare_list(exec, dir);
     if (rc < 0)
         return rc;
+
     size_t max = page_size(request, 1), filled = 0;
     struct dentry **found = alloc_page(exec, max, sizeof *found);
     struct kv_entry *entries = found ? exec_entries(exec, max) : NULL;
     if (!entries)
         return -ENOMEM;
+
     enum kv_entry_shape shape = request->options & KV_OPT_LONG ? KV_ENTRY_ATTR : KV_ENTRY_NAME;
     struct bytes after = request->options & KV_OPT_AFTER ? request->after : (struct bytes){0};
-    for (size_t count = 1; count && !filled;) { /* an empty page would mean the end of the listing */
+
+    /* add_entry may omit a whole page, but an empty reply would mean the end of the listing. */
+    for (size_t count = 1; count && !filled;) {
         count = exec->authz.is_traverse_only ? dir_filter_list(exec, dir, after, found, max)
                                              : dir_list(inode_dir(dir), after, found, max);
         for (size_t i = 0; i < count; i++) {
@@ -504,6 +538,7 @@ int exec_LS(struct exec *exec)
         if (count)
             after = dentry_name(found[count - 1]);
     }
+
     reply_entries(exec, entries, filled, shape);
     return 0;
 }
@@ -518,23 +553,29 @@ static void prefetch_entries(const struct dir_scan_entry *found, size_t i, size_
         prefetch_line(inode_ext(dentry_inode(found[i + PREFETCH_DISTANCE].dentry)));
 }
 
+/* Replies with one page of a directory's visible entries after a cookie, in hash order. */
 int exec_READDIR(struct exec *exec)
 {
     if (exec->request->options & KV_OPT_SHORT && exec->request->options & KV_OPT_LONG)
         return kv_reply_fail(exec->reply, -EINVAL, "readdir: the options short and long are mutually exclusive");
+
     struct inode *dir;
     int rc = find_directory(exec, &dir);
     if (rc < 0)
         return rc;
+
+    /* A removed directory keeps its entries until they are reaped, but no client may see them. */
     if (exec_is_dir_removed(exec, dir)) {
         reply_entries(exec, NULL, 0, KV_ENTRY_COOKIE_ATTR);
         return 0;
     }
+
     size_t max = page_size(exec->request, COOKIE_GROUP_MIN), filled = 0;
     struct dir_scan_entry *found = alloc_page(exec, max, sizeof *found);
     struct kv_entry *entries = found ? exec_entries(exec, max) : NULL;
     if (!entries)
         return -ENOMEM;
+
     bool with_attrs = !(exec->request->options & KV_OPT_SHORT);
     uint64_t after = exec->request->cookie;
     for (size_t count = 1; count && !filled;) { /* as in ls: an empty page would mean the end */
@@ -550,6 +591,8 @@ int exec_READDIR(struct exec *exec)
             after = found[count - 1].cookie;
     }
     reply_entries(exec, entries, filled, KV_ENTRY_COOKIE_ATTR);
+
+    /* Marking the last page saves the client a request for the empty one. */
     bool may_mark = exec->session->lease_client.supports_trees && !exec->authz.is_traverse_only;
     if (may_mark && filled && filled < max) /* a short page may also end before a group of equal cookies */
         exec->reply->is_last_page = !dir_scan(inode_dir(dir), after, found, max);

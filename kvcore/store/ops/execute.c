@@ -7,6 +7,7 @@
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/exec/activity.h"
 #include "kvcore/store/exec/busy_file.h"
+#include "kvcore/store/exec/store_tier.h"
 #include "kvcore/store/migrate/rename_source.h"
 #include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/ops/authz.h"
@@ -38,6 +39,12 @@ static int reject_embedded(struct exec *exec)
 int exec_PART(struct exec *exec)
 {
     return kv_reply_fail(exec->reply, -ENOTSUP, "part: only a connection to a node accepts parts");
+}
+
+/* A server handles this too (kvcore/server/bucket_wait.c). */
+int exec_STREAM(struct exec *exec)
+{
+    return kv_reply_fail(exec->reply, -ENOTSUP, "stream: only a connection to a node has streams");
 }
 
 static exec_handler *const handlers[KV_OP_COUNT] = {
@@ -106,14 +113,20 @@ static struct durability_wait commit_wait_of(const struct exec *exec, enum durab
     const struct store *store = exec->store;
     if (!store->storage || store->role.is_replica)
         return (struct durability_wait){0};
+
     if (exec->request->op == KV_OP_SYNC || exec->request->op == KV_OP_PIN) /* the slot map will rely on the pin */
         return (struct durability_wait){store->state.index, DURABILITY_SYNCED, false};
+
     if (exec->changed)
         return store_wait_least(store, (struct durability_wait){exec->index, level, false});
+
+    /* A `hello` or a ping that changes nothing may still depend on the replicas. */
     if (exec->outcome->session && must_await_start(store, exec->outcome->session))
         return (struct durability_wait){exec->outcome->session->hello_index, DURABILITY_REPLICATED, false};
     if (store->is_replicated && exec->request->op == KV_OP_PING && ping_needs_lease(exec->session))
         return (struct durability_wait){0, DURABILITY_REPLICATED, true};
+
+    /* A read must not report a write that a crash or a failover could still undo. */
     if (!store_reads_wait(store, level) || store_is_status_request(exec->request))
         return (struct durability_wait){0};
     return store_wait_least(store, (struct durability_wait){newest_index_read(exec), level, true});
@@ -275,7 +288,13 @@ static int call_handler(struct exec *exec)
     int rc = exec->authz.needs_recheck ? reauthorize(exec) : 0;
     if (rc == 0 && exec->request->options & KV_OPT_LOCKED)
         rc = fencing_check(exec);
-    return rc < 0 ? rc : handlers[exec->request->op](exec);
+    if (rc == 0)
+        rc = handlers[exec->request->op](exec);
+
+    if (!exec->tree->cold.read_error)
+        return rc;
+    clear_reply(exec->reply);
+    return exec_end_cold_read(exec);
 }
 
 /* Above the limit, a Redis script requests an eviction even if it only deletes (redis_script_must_evict). */
@@ -292,6 +311,7 @@ static int call_after_eviction(struct exec *exec)
 {
     bool is_rechecked = exec->authz.needs_recheck || exec->authz.is_recheck;
     for (int attempt = 0; attempt < EVICTION_ATTEMPTS && !exec->changed; attempt++) {
+        /* A script that only deletes must work even if nothing can be evicted, so it runs again without eviction. */
         bool may_fit = may_fit_without_eviction(exec);
         int rc = exec_evict(exec);
         if (rc < 0 && rc != -EINPROGRESS && may_fit) {
@@ -300,12 +320,16 @@ static int call_after_eviction(struct exec *exec)
         } else if (rc < 0) {
             return rc == -EINPROGRESS ? rc : exec_reject_full(exec, rc);
         }
+
+        /* The handler starts again. Eviction may have removed a link on which the authorization relied. */
         rc = store_admit(exec->store, exec->session, exec->request, exec->reply);
         exec->authz.needs_recheck = is_rechecked;
         exec->redis_work = 0;
         exec->overdraft_bytes = 0;
         if (rc == 0)
             rc = call_handler(exec);
+
+        /* Only -ENOSPC from exec_admit, which has a need but no message, leads to another attempt. */
         if (rc != -ENOSPC || exec->reply->error || !exec->need.bytes)
             return rc;
     }
@@ -327,20 +351,24 @@ static void count_lookups(struct store_stats *stats, const struct kv_request *re
             stats->misses += reply->error == -ENOENT;
         }
         return;
+
     case KV_OP_MGET:
-        if (reply->error || request->options & KV_OPT_PEEK)
+        if (reply->error || request->options & KV_OPT_PEEK) /* a mount reads ahead with `peek` */
             return;
         for (size_t i = 0; i < reply->count; i++)
             found += reply->entries[i].present;
         break;
+
     case KV_OP_EXISTS:
         if (reply->error)
             return;
         found = reply->uint;
         break;
+
     default:
         return;
     }
+
     stats->hits += found;
     stats->misses += request->inode_count - found;
 }
@@ -356,52 +384,71 @@ static void uncount_request(struct store *store, const struct kv_request *reques
 static uint64_t data_bytes(const struct kv_reply *reply)
 {
     enum { ATTR_BYTES = 64 };
-    uint64_t bytes = 0;
     if (reply->kind == KV_REPLY_BYTES || reply->kind == KV_REPLY_ATTR)
-        return reply->count ? reply->bytes : 0;
-    if (reply->kind == KV_REPLY_ENTRIES && reply->shape != KV_ENTRY_NAME)
-        bytes = reply->count * ATTR_BYTES;
-    for (size_t i = 0; (reply->kind == KV_REPLY_ENTRIES || reply->kind == KV_REPLY_VALUES) && i < reply->count; i++)
-        bytes += reply->kind == KV_REPLY_ENTRIES || reply->entries[i].present ? reply->entries[i].name.len : 0;
+        return reply->count ? reply->bytes : 0; /* clear_reply resets only the count */
+
+    bool is_listing = reply->kind == KV_REPLY_ENTRIES;
+    if (!is_listing && reply->kind != KV_REPLY_VALUES)
+        return 0;
+
+    /* The reply to `mget` has each value in the place of a name. */
+    uint64_t bytes = is_listing && reply->shape != KV_ENTRY_NAME ? reply->count * ATTR_BYTES : 0;
+    for (size_t i = 0; i < reply->count; i++)
+        bytes += is_listing || reply->entries[i].present ? reply->entries[i].name.len : 0;
     return bytes;
 }
 
-/* Runs the handler, with the steps that every request needs around it. */
+/* Runs the handler, evicting if it needs memory. Then ends the request's record, completes the reply, and determines
+ * what the reply must wait for. */
 static void run_handler(struct exec *exec, enum durability level)
 {
     struct store *store = exec->store;
     struct kv_reply *reply = exec->reply;
     const struct kv_request *request = exec->request;
     const struct kv_op_info *info = kv_op_info(request->op);
+
+    /* A read needs the time only to hide expired inodes. */
     if (info->flags & KV_OP_W || expiry_count(&store->state.tree->expiry))
         exec_set_time(exec);
+
+    /* A write's reply is logged in the same record as its effects, so that a resent request never runs twice. */
     bool caches_reply = info->flags & KV_OP_W && exec_can_replay(exec->session);
     if (caches_reply)
         store->session_entry = (struct session_entry){.session = exec->session->id, .message = exec->session->message};
     exec->write_set.bounded = caches_reply && store->is_replicated;
     exec->wants_post_op_attrs = reply->has_post_op = kv_op_has_post_op(request->op, request->options);
     store->post_op_attrs.count = 0;
-    uint64_t hits = store->stats.hits, misses = store->stats.misses;
+
+    /* The requests that a mount sends by itself do not show that its programs are active (open_inodes.h). */
     if (!exec->session->open_report.is_active)
         exec->session->open_report.is_active =
             !(info->flags & KV_OP_L) && request->op != KV_OP_INUSE && request->op != KV_OP_KEEP;
+
+    uint64_t hits = store->stats.hits, misses = store->stats.misses;
     int rc = call_handler(exec);
     if (rc == -ENOSPC && exec->need.bytes && !reply->error)
         rc = call_after_eviction(exec);
     if (rc == 0)
         rc = exec_check_reply_size(exec, data_bytes(reply));
+    if (store->tier)
+        rc = store->tier->end_request(store->tier, exec, rc);
+
+    /* A replay must have the same marks, so they are set before the reply is cached. */
     bool marks_watched = rc == 0 && exec->session->supports_closes && close_watchers_exist(store);
     if (marks_watched)
         close_watchers_mark_result(exec);
     if (rc == 0 && exec->changed && caches_reply)
         cache_reply(exec);
     exec_end(exec);
+
+    /* A request that yields runs again from its start, and must be counted only once. */
     if (rc == -EINPROGRESS) {
         exec->outcome->yields = true;
         uncount_request(store, request);
         store->stats.hits = hits;
         store->stats.misses = misses;
     }
+
     if (rc < 0 && reply->error == 0)
         kv_reply_fail(reply, rc, "%s: %s", info->name, error_text(rc));
     count_lookups(&store->stats, request, reply);
@@ -440,6 +487,68 @@ static bool is_behind_disk_wait(const struct store *store, const struct session 
     return !may_overtake;
 }
 
+/* Runs the handler of a request that has passed all checks. */
+static void run_admitted(struct store *store, struct session *session, const struct kv_request *request,
+                         struct kv_reply *reply, struct authz_result authz, enum durability level,
+                         struct store_outcome *outcome)
+{
+    struct exec exec;
+    exec_init(&exec, store, session, request, reply);
+    exec.outcome = outcome;
+    exec.authz = authz;
+
+    store->request_value = request->value;
+    run_handler(&exec, level);
+    store->request_value = (struct bytes){0};
+
+    if (exec.has_effects)
+        eviction_prepare(store);
+    store->awaits_disk &= !exec.changed; /* a request that has changed something must not run twice */
+}
+
+/* Runs a new request unless authorization, the slot check or admission stops it, in that order (authz.h). Returns
+ * whether it has passed the first two, so that its reply may grant leases. */
+static bool check_and_run(struct store *store, struct session *session, const struct kv_request *request,
+                          struct kv_reply *reply, bool is_write, enum durability level, struct store_outcome *outcome)
+{
+    /* A denial that depends on the tree is a read, and waits like one. */
+    struct authz_result authz = {0};
+    if (session->non_admin && !authorize(store, session, request, reply, &authz)) {
+        if (authz.used_tree && store_reads_wait(store, level))
+            outcome->commit_wait = store_wait_least(store, (struct durability_wait){store->state.index, level, true});
+        return false;
+    }
+
+    if (store->state.ownership.map && !slot_check_request(store, session, request, reply, outcome)) {
+        if (store->storage && !store->role.is_replica) /* the reply may depend on any write so far */
+            outcome->commit_wait =
+                store_wait_least(store, (struct durability_wait){store->state.index, level, reply->error != 0});
+        return false;
+    }
+
+    if (!is_write || store_admit(store, session, request, reply) == 0)
+        run_admitted(store, session, request, reply, authz, level, outcome);
+    return true;
+}
+
+/* Determines the recalls that the reply must wait for, and the leases that it grants. */
+static void finish_leases(struct store *store, struct session *session, const struct kv_request *request,
+                          struct kv_reply *reply, bool may_grant, struct store_outcome *outcome)
+{
+    /* A request that has yielded no longer knows the recalls of its earlier slices, so it waits for all. */
+    if (session->has_pending_recalls && !outcome->yields)
+        coherence_await_visible(store->coherence);
+    if (store->coherence)
+        outcome->recalls = coherence_end(store->coherence, may_grant ? request : NULL, reply);
+    if (store->state.ownership.intent_count)
+        rename_source_hide_leases(store, reply);
+    session->has_pending_recalls = outcome->yields && (session->has_pending_recalls || outcome->recalls);
+
+    /* A new primary must know where the session may hold leases, so the reply waits until that is committed. */
+    if (store->coherence && store->coherence->grants.any)
+        store_scope_add_leases(store, session->resumable, request, reply, &outcome->commit_wait);
+}
+
 struct store_outcome store_execute(struct store *store, struct session *session, const struct kv_request *request,
                                    struct kv_reply *reply)
 {
@@ -447,12 +556,14 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     struct store_outcome outcome = {0};
     trim_scratch(store);
     clear_reply(reply);
+
     store->stats.requests++;
     store->stats.op_counts[request->op]++;
     if (kv_op_is_resp(request->op))
         store->activity.redis_label = (struct request_label){request->op, NULL}; /* until the handler knows better */
-    enum durability level = DURABILITY_MEMORY;
     eviction_end_reservation(&store->eviction, session->id); /* a request that yields again renews the reservation */
+
+    enum durability level = DURABILITY_MEMORY;
     if (check_request(store, session, request, reply) < 0 || level_of(store, request, &level, reply) < 0)
         return outcome;
     if (is_behind_disk_wait(store, session, request)) {
@@ -464,6 +575,8 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         kv_reply_fail(reply, -ENOMEM, "%s: %s", info->name, error_text(-ENOMEM));
         return outcome;
     }
+
+    /* A resent write gets its original reply, even if its permission or its slot has changed since. */
     const struct cached_reply *cached = find_cached_reply(store, session, request->op);
     if (cached) {
         if (cached->held && !is_zero_reply(cached, request))
@@ -471,42 +584,18 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         replay(store, cached, level, &outcome);
         return outcome;
     }
-    if (store->eviction.overdrawn.len && info->flags & KV_OP_W && !store->role.readonly_reason && store_may_log(store))
+
+    /* A script cannot evict after its first write, so the next write evicts what it has put beyond a limit. */
+    bool is_write = info->flags & KV_OP_W;
+    if (store->eviction.overdrawn.len && is_write && !store->role.readonly_reason && store_may_log(store))
         eviction_repay_overdraft(store);
-    struct authz_result authz = {0};
-    bool is_allowed = !session->non_admin || authorize(store, session, request, reply, &authz);
-    bool passes =
-        is_allowed && (!store->state.ownership.map || slot_check_request(store, session, request, reply, &outcome));
-    if (!is_allowed) {
-        if (authz.used_tree && store_reads_wait(store, level))
-            outcome.commit_wait = store_wait_least(store, (struct durability_wait){store->state.index, level, true});
-    } else if (!passes) {
-        if (store->storage && !store->role.is_replica) /* the reply may depend on any write so far */
-            outcome.commit_wait =
-                store_wait_least(store, (struct durability_wait){store->state.index, level, reply->error != 0});
-    } else if (!(info->flags & KV_OP_W) || store_admit(store, session, request, reply) == 0) {
-        struct exec exec;
-        exec_init(&exec, store, session, request, reply);
-        exec.outcome = &outcome;
-        exec.authz = authz;
-        store->request_value = request->value;
-        run_handler(&exec, level);
-        store->request_value = (struct bytes){0};
-        if (exec.has_effects)
-            eviction_prepare(store);
-        store->awaits_disk &= !exec.changed; /* it must not run twice */
-    }
+
+    bool may_grant_leases = check_and_run(store, session, request, reply, is_write, level, &outcome);
     if (store->awaits_disk)
         wait_for_disk(store, session, request, &outcome);
-    if (session->has_pending_recalls && !outcome.yields)
-        coherence_await_visible(store->coherence);
-    if (store->coherence)
-        outcome.recalls = coherence_end(store->coherence, passes ? request : NULL, reply);
-    if (store->state.ownership.intent_count)
-        rename_source_hide_leases(store, reply);
-    session->has_pending_recalls = outcome.yields && (session->has_pending_recalls || outcome.recalls);
-    if (store->coherence && store->coherence->grants.any)
-        store_scope_add_leases(store, session->resumable, request, reply, &outcome.commit_wait);
+    finish_leases(store, session, request, reply, may_grant_leases, &outcome);
+
+    /* A status request also runs after the primary's lease has ended, and must then not append to the log. */
     if (store->fencing.has_unlogged_revocations && (!store_is_status_request(request) || store_may_log(store)))
         fencing_log_revocations(store);
     return outcome;
@@ -561,12 +650,18 @@ int store_check_queued(struct store *store, struct session *session, const struc
     clear_reply(reply);
     if (check_request(store, session, request, reply) < 0)
         return reply->error;
-    if (session->non_admin && !is_plainly_authorized(session->non_admin, request) &&
-        (!authorize(store, session, request, reply, &authz) || exec_authorize_queued(store, session, request, reply)))
-        return reply->error;
+
+    /* `authorize` checks only that a Redis command may read its keys. The second call checks its writes. */
+    if (session->non_admin && !is_plainly_authorized(session->non_admin, request)) {
+        if (!authorize(store, session, request, reply, &authz) || exec_authorize_queued(store, session, request, reply))
+            return reply->error;
+    }
+
     if (ownership->map && !has_only_open_slots(ownership, request) &&
         !slot_check_request(store, session, request, reply, &outcome))
         return reply->error == KV_BUSY ? 0 : reply->error; /* EXEC waits for a migration */
+
+    /* Only a write needs a writable node, space in the log, and memory. */
     if (request->op != KV_OP_RESP)
         return 0;
     if (store->role.readonly_reason && store_admit(store, session, request, reply) < 0)

@@ -3,6 +3,8 @@
 #include "kvcore/base/error.h"
 #include "kvcore/text/text.h"
 
+#include <stdckdint.h>
+
 int exec_parse_integer(struct bytes text, int64_t *ret_number)
 {
     static const char spaces[] = " \t\r\n";
@@ -11,19 +13,23 @@ int exec_parse_integer(struct bytes text, int64_t *ret_number)
         text.len--;
     while (at < text.len && memchr(spaces, text.data[at], sizeof spaces - 1))
         at++;
+
     bool negative = at < text.len && text.data[at] == '-';
     at += negative;
     if (at == text.len)
         return -EINVAL;
+
+    /* Accumulate a negative value, because INT64_MIN has no positive counterpart. */
     int64_t number = 0;
     for (; at < text.len; at++) {
         int digit = text.data[at] - '0';
-        if (digit < 0 || digit > 9 || __builtin_mul_overflow(number, 10, &number) ||
-            /* accumulates a negative value, because INT64_MIN cannot be negated */
-            __builtin_sub_overflow(number, digit, &number))
+        if (digit < 0 || digit > 9)
+            return -EINVAL;
+        if (ckd_mul(&number, number, 10) || ckd_sub(&number, number, digit))
             return -EINVAL;
     }
-    if (!negative && __builtin_sub_overflow(0, number, &number))
+
+    if (!negative && ckd_sub(&number, 0, number))
         return -EINVAL;
     *ret_number = number;
     return 0;

@@ -96,19 +96,26 @@ static bool stays_inside(const struct exec *exec, const struct effect *effect)
     case EFFECT_RENAME:
         return is_importing_name(exec, effect->dir, effect->name) &&
                is_importing_name(exec, effect->to_dir, effect->to_name);
+
     case EFFECT_LINK:
         return is_importing_name(exec, effect->dir, effect->name) && is_importing_inode(exec, effect->id);
+
     case EFFECT_CREATE:
     case EFFECT_UNLINK:
     case EFFECT_RMDIR:
     case EFFECT_DETACH:
         return is_importing_name(exec, effect->dir, effect->name);
+
     case EFFECT_ALIGN:
-        return true;
+        return true; /* it only prepares the tree for the import */
+
     case EFFECT_COPY:
     case EFFECT_RELEASE:
     case EFFECT_SLOT_OWNERSHIP:
-        return false;
+    case EFFECT_UPLOADED:
+    case EFFECT_DOWNLOADED:
+        return false; /* the source never sends these (export.c) */
+
     default:
         return is_importing_inode(exec, effect->id);
     }
@@ -121,8 +128,12 @@ static const struct spread_dir *copy_changed_by(const struct exec *exec, const s
     const struct spread_dir *dir = spread_by_id(table, effect->id);
     if (!dir || effect->kind == EFFECT_ATTR || effect->kind == EFFECT_SET_XATTR)
         return dir;
+
+    /* The id of a spread directory is valid only for a directory with the name that the slot map gives it. */
     if (effect->kind == EFFECT_CREATE)
         return S_ISDIR(effect->mode) && dir == spread_by_name(table, effect->dir, effect->name) ? dir : NULL;
+
+    /* A spread directory cannot expire, so an EXPIRE may only clear the time. */
     bool is_attr = effect->kind == EFFECT_REMOVE_XATTR || effect->kind == EFFECT_RESTORE_TIMES ||
                    (effect->kind == EFFECT_EXPIRE && effect->expires_ns == INT64_MAX);
     return is_attr && dir != &spread_root ? dir : NULL;
@@ -146,6 +157,8 @@ static int merge_into_copy(struct exec *exec, struct effect *effect)
     return exec_apply(exec, effect);
 }
 
+/* Applies one effect of the stream. Returns MIGRATE_RETRY if it must wait, or -EPROTO if it would change anything
+ * outside the migration. */
 static int import_effect(struct exec *exec, const struct migrate_request *msg, struct effect *effect,
                          struct migrate_reply *reply)
 {
@@ -153,15 +166,21 @@ static int import_effect(struct exec *exec, const struct migrate_request *msg, s
     const struct spread_dir *copy = copy_changed_by(exec, effect);
     if (copy && slot_ownership_part(ownership, copy).is_held)
         return merge_into_copy(exec, effect);
-    if (effect->flags & EFFECT_HOLD ||
-        !(copy ? slot_ownership_part(ownership, copy).is_migrating : stays_inside(exec, effect)))
+
+    if (effect->flags & EFFECT_HOLD)
+        return -EPROTO; /* an unlinked inode stays at the source */
+    bool is_in_migration = copy ? slot_ownership_part(ownership, copy).is_migrating : stays_inside(exec, effect);
+    if (!is_in_migration)
         return -EPROTO;
     if (effect->kind == EFFECT_CREATE && tree_find(exec->tree, effect->id))
         return migrate_target_retry(reply, "the target still has a file that it has renamed to the source");
+
     effect->flags |= EFFECT_MIGRATING;
     effect->expires_ns = migrate_request_expiry(msg, exec->expiry_now_ns, effect->expires_ns);
     if (effect->kind != EFFECT_DETACH)
         return exec_apply(exec, effect);
+
+    /* The bare effect would leave the directory's contents in memory. exec_detach also queues them for reaping. */
     struct inode *dir = tree_lookup(tree_find(exec->tree, effect->dir), effect->name);
     return dir && inode_is_dir(dir) ? exec_detach(exec, dir, EFFECT_MIGRATING | EFFECT_QUIET) : -EPROTO;
 }
@@ -249,7 +268,8 @@ static int admit_batch(struct exec *exec, const struct migrate_request *msg)
     return rc == MIGRATE_EVICTED ? 0 : rc;
 }
 
-/* Returns 0, or -EINPROGRESS if the request must yield. */
+/* Imports one batch of a migration's stream, and fills the reply. Returns 0, or -EINPROGRESS if the request must
+ * yield. */
 static int receive_stream(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *reply)
 {
     const struct map_migration *migration = exec->store->state.ownership.migration;
@@ -259,11 +279,16 @@ static int receive_stream(struct exec *exec, const struct migrate_request *msg, 
         rc = kv_reply_fail(exec->reply, -ECANCELED, "the target's slot map has no such migration");
     else if ((rc = admit_batch(exec, msg)) == -EINPROGRESS)
         return rc;
+
+    /* Only the first attempt can bind the stream. begin_import rejects any other. */
     if (rc == 0 && !is_bound(runtime, msg))
         rc = begin_import(exec, msg, reply);
     if (rc == 0)
         rc = msg->kind == MIGRATE_LAST ? import_last(exec, msg, reply) : import_batch(exec, msg, reply);
+
     reply->position = is_bound(runtime, msg) ? runtime->import.position : 0;
+
+    /* An error goes to the source as a rejection, which aborts the migration. */
     if (rc < 0)
         *reply = (struct migrate_reply){
             .status = MIGRATE_REPLY_REJECTED, .error = rc, .text = migrate_target_reason(exec, rc)};
@@ -286,6 +311,7 @@ static int send_reply(struct exec *exec, const struct migrate_request *msg, stru
     return rc < 0 ? rc : exec_reply_bytes(exec, buf_bytes(out));
 }
 
+/* Handles a request from another shard's primary (migrate_msg.h), and replies with an encoded migrate_reply. */
 int exec_CARRY(struct exec *exec)
 {
     const struct slot_ownership *ownership = &exec->store->state.ownership;
@@ -296,12 +322,17 @@ int exec_CARRY(struct exec *exec)
     if (!ownership->map || ownership->map->cluster != msg.cluster || ownership->number != msg.to)
         return kv_reply_fail(exec->reply, -ENXIO, "carry: this node is not a member of shard %u of that cluster",
                              msg.to);
+
+    /* The request may refer to a newer slot map. Adopting that writes a record, so this request needs a new index. */
     int rc = msg.map.len ? store_adopt_map(exec->store, msg.map) : 0;
     exec_refresh(exec);
+
     if (rc == 0 && msg.kind == MIGRATE_FILE)
         rc = rename_target_receive(exec, &msg, &reply);
     else if (rc == 0 && msg.kind != MIGRATE_MAP)
         rc = receive_stream(exec, &msg, &reply);
+
+    /* The source acts on the reply, which may depend on any write so far. */
     exec_record_read_all(exec);
     return rc < 0 ? rc : send_reply(exec, &msg, &reply);
 }

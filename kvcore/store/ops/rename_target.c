@@ -109,19 +109,26 @@ static int check_target(struct exec *exec, const struct migrate_request *msg, ui
         return slot < 0 ? -ESTALE : KV_MOVED;
     if (access == SLOT_WAITING)
         return migrate_target_retry(reply, "the slot of the new name is migrating");
+
+    /* A file keeps its id on every shard, so one that returns must wait until its old copy here is freed. */
     if (msg->position == 0 && (tree_find(exec->tree, id) || rename_tree_has_copy(exec->tree, msg)))
         return migrate_target_retry(reply, "the target has not yet removed its earlier copy of the file");
+
+    /* The result of the lookup, even an error, is not final if it depends on a directory that is being sent away. */
     int rc = lookup_target(exec, msg, lookup);
     if (rename_tree_covers(exec, &msg->target, rc, lookup)) {
         exec->reply->error = 0;
         return resolve_conflict(msg, reply);
     }
     if (rc < 0)
-        return rc == KV_DETOUR ? -EXDEV : rc;
+        return rc == KV_DETOUR ? -EXDEV : rc; /* a rename is never redirected through a symlink */
+
+    /* Another rename may be about to move the replaced inode away, or to empty the replaced directory. */
     const struct inode *old = lookup->inode ? lookup->inode : lookup->expired;
     if (old && (slot_ownership_intent_for(&exec->store->state.ownership, old->id) ||
                 (msg->is_tree && is_losing_entry(exec, old))))
         return resolve_conflict(msg, reply);
+
     if (!lookup->dir)
         return -EINVAL;
     rc = lookup->inode ? check_replaced(exec, msg, lookup->inode) : exec_check_parent(lookup);
@@ -129,6 +136,7 @@ static int check_target(struct exec *exec, const struct migrate_request *msg, ui
         rc = exec_check_key(exec, lookup);
     if (rc < 0)
         return rc;
+
     charge_target(exec, msg, lookup);
     return migrate_target_admit(exec, msg);
 }
@@ -143,11 +151,17 @@ static int unpack(struct exec *exec, const struct migrate_request *msg, uint64_t
         rc = inode_stream_next(msg->effects, &at, &effect);
         if (rc < 0)
             return rc;
-        bool fits = is_first ? effect.kind == EFFECT_CREATE && effect.flags & EFFECT_HOLD
-                             : effect.kind == EFFECT_TRUNCATE || effect.kind == EFFECT_WRITE ||
-                                   effect.kind == EFFECT_SET_XATTR || effect.kind == EFFECT_RESTORE_TIMES;
+
+        /* The file must stay invisible until link_file, so no effect may add a name or change another inode. */
+        bool creates_unlinked = effect.kind == EFFECT_CREATE && effect.flags & EFFECT_HOLD;
+        bool fills_file = effect.kind == EFFECT_TRUNCATE || effect.kind == EFFECT_WRITE ||
+                          effect.kind == EFFECT_SET_XATTR || effect.kind == EFFECT_RESTORE_TIMES;
+        bool is_expected = is_first ? creates_unlinked : fills_file;
+        if (!is_expected || effect.id != id)
+            return -EPROTO;
+
         effect.flags |= EFFECT_MIGRATING;
-        rc = fits && effect.id == id ? exec_apply(exec, &effect) : -EPROTO;
+        rc = exec_apply(exec, &effect);
     }
     return rc;
 }
@@ -323,31 +337,45 @@ bool rename_target_abort_stalled(struct store *store, int64_t now_ms)
 
 /* --- the decision --- */
 
-/* Returns 0 if the file now has its name, MIGRATE_RETRY if the rename is undecided, or the error with which to reject
- * it. */
+/* Decides a rename that has no commit record yet. Returns 0 if the file now has its name, MIGRATE_RETRY if the rename
+ * is undecided, -EINPROGRESS if the request must yield, or the error with which to reject the rename. */
 static int decide(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *reply)
 {
     const struct slot_ownership *ownership = &exec->store->state.ownership;
     const struct incoming_file *incoming = slot_ownership_incoming(ownership, msg->from, msg->number);
     struct lookup_result lookup;
+
+    /* Every decision needs a commit record. A file that is arriving in pieces already counts as one. */
     if (ownership->commit_count + ownership->incoming_count >= COMMIT_RECORDS_MAX && !incoming)
         return migrate_target_retry(reply, "the target has too many commit records of renames");
     if (is_installed(exec->tree, incoming))
         return 0;
+
+    /* Without an id, the source only queries the result, or no longer has the file. Both reject the rename. */
     if (!msg->id)
         return msg->position == MIGRATE_POSITION_QUERY ? KV_BUSY : -ENOENT;
-    if ((incoming && incoming->id != msg->id) || (msg->position == 0 && msg->effects.len == 0) ||
-        (msg->is_tree && (incoming || msg->position || msg->next)))
+
+    if (incoming && incoming->id != msg->id)
         return -EPROTO;
+    if (msg->position == 0 && msg->effects.len == 0)
+        return -EPROTO; /* the first piece must create the inode */
+    if (msg->is_tree && (incoming || msg->position || msg->next))
+        return -EPROTO; /* a directory arrives in one message */
+
+    /* A piece may be resent or arrive late, so the target tells the source where to continue. */
     uint64_t position = position_of(exec, msg);
     if (msg->position != position)
         return request_more(reply, position);
+
+    /* The first piece checks the new name, so that a rename fails early. The last one checks it again, because the tree
+     * may have changed. An eviction invalidates the lookup, so the check then repeats. */
     int rc = position == 0 || !msg->next ? check_target(exec, msg, msg->id, &lookup, reply) : 0;
     for (int left = EVICTIONS_MAX; rc == MIGRATE_EVICTED; left--)
         rc = left ? check_target(exec, msg, msg->id, &lookup, reply)
                   : migrate_target_retry(reply, "the target is evicting");
     if (rc != 0)
         return rc;
+
     if (msg->is_tree)
         return install_tree(exec, msg, &lookup);
     return msg->next ? receive_piece(exec, msg, reply) : install_file(exec, msg, msg->id, &lookup);
@@ -370,15 +398,18 @@ int rename_target_receive(struct exec *exec, const struct migrate_request *msg, 
     const struct commit_record *commit = slot_ownership_commit(ownership, msg->from, msg->number);
     if (msg->number == 0)
         return -EPROTO;
+
     /* The reply to a resent request waits for the same things as the first: the recalls and, through a new record, the
      * disk. */
     if (commit && !commit->error && coherence)
         coherence_await_all_and_reclaims(coherence);
+
     int error = commit ? commit->error : decide(exec, msg, ret_reply);
     if (error == -EINPROGRESS) /* the request yields, and continues to evict when it runs again */
         return error;
     if (error == MIGRATE_RETRY)
         return 0;
+
     *ret_reply = (struct migrate_reply){.status = error ? MIGRATE_REPLY_REJECTED : MIGRATE_REPLY_OK, .error = error};
     if (error) {
         ret_reply->text = migrate_target_reason(exec, error);
@@ -386,8 +417,11 @@ int rename_target_receive(struct exec *exec, const struct migrate_request *msg, 
     } else if (msg->is_tree) {
         ret_reply->text = new_key_of(exec, msg);
     }
+
     if (msg->next) /* this reply does not wait for the disk, so the source must not act on it */
         *ret_reply = (struct migrate_reply){
             .status = MIGRATE_REPLY_MORE, .position = MIGRATE_POSITION_QUERY, .text = ret_reply->text};
+
+    /* A rejection is logged too, so that a delayed copy of the message cannot be accepted later. */
     return log_commit(exec, msg, error);
 }

@@ -31,6 +31,7 @@ struct redis_call {
     uint64_t database;
     bool in_transaction;
     struct resp_writer out;    /* appends to store->scratch[2]; a handler may use the other scratch buffers */
+    uint64_t fetched_bytes;    /* see redis_fetch_cold_keys */
     uint64_t value_bytes_left; /* how many more bytes of values the request may copy into its reply */
     bool exceeds_reply_limit;  /* a value was omitted (reply_limit.h) */
     /* A long value that ends the reply. It is sent from the tree, without a copy. */

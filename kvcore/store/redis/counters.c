@@ -7,6 +7,7 @@
 #include <ctype.h>
 #include <float.h>
 #include <math.h>
+#include <stdckdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -60,7 +61,7 @@ int redis_INCR(struct redis_call *call)
         rc = redis_parse_integer(call, number_text(key.inode, space, sizeof space), &number);
     if (rc < 0)
         return rc;
-    if (__builtin_add_overflow(number, delta, &number))
+    if (ckd_add(&number, number, delta))
         return redis_fail(call, "ERR increment or decrement would overflow");
     resp_write_int(&call->out, number);
     return redis_value_set(call, &key, format_integer(number, space), REDIS_KEEP_EXPIRY);

@@ -16,6 +16,7 @@
 #include "kvcore/store/exec/charges.h"
 #include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/handlers.h"
+#include "kvcore/store/redis/cold_keys.h"
 #include "kvcore/store/redis/eval.h"
 #include "kvcore/store/redis/handlers.h"
 #include "kvcore/store/redis/plan.h"
@@ -149,17 +150,23 @@ static int reader_next(struct command_reader *reader, struct redis_call *call)
     return select_command(call, &(struct kv_command){spec, decoded->args, decoded->count}, &reader->next_path);
 }
 
+/* Checks the arguments around the commands of a request from another process. */
 static int check_envelope(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    size_t watched_max = request->resp_flags & KV_RESP_EXEC ? request->inode_count : 0;
+
+    /* Only a read may limit its reply, because the sender repeats a request that exceeds the limit. */
     uint64_t flags = KV_RESP_3 | KV_RESP_EXEC | (request->op == KV_OP_RESP_READ ? REPLY_LIMIT_MASK : 0);
     if (request->resp_flags & ~flags || request->database >= RESP_DATABASES)
         return reject(exec, "unknown flags or database");
+
+    /* `name` has the tokens of WATCH, which belong to the first paths. */
+    size_t watched_max = request->resp_flags & KV_RESP_EXEC ? request->inode_count : 0;
     if (request->name.len % KV_WATCH_TOKEN_BYTES || request->name.len / KV_WATCH_TOKEN_BYTES > watched_max)
         return reject(exec, "watch tokens need a transaction, and one path for each");
     if (request->resp_flags & KV_RESP_EXEC && request->options & KV_OPT_CURSOR)
         return reject(exec, "a transaction takes no cursor");
+
     for (size_t i = 0; i < request->inode_count; i++)
         if (request->inodes[i].kind != KV_REF_KEY || request->inodes[i].name.len == 0)
             return reject(exec, "a path must be a str or bin, and not empty");
@@ -237,29 +244,42 @@ static inline int run_command(struct redis_call *call)
     if (rc == 0)
         rc = call->path_count > 2 && call->path_count <= WALK_BATCH_MAX ? run_with_batch(call)
                                                                         : handlers[call->spec->id](call);
+    if (call->exec->tree->cold.read_error)
+        return redis_fail_cold_read(call);
     return rc == 0 && call->out.failed ? -ENOMEM : rc;
 }
 
+/* Runs the request's only command. Returns 0 if there is a Redis reply, which may be an error. A negative result
+ * fails the request, which has then changed nothing. */
 static int run_single(struct redis_call *call, struct command_reader *reader)
 {
     struct exec *exec = call->exec;
     const struct kv_request *request = exec->request;
+
     int rc = request->command ? select_command(call, request->command, &reader->next_path) : reader_next(reader, call);
     if (rc == 0 && ((!request->command && reader->input.len) || reader->next_path != request->inode_count))
         rc = reject(exec, "there must be one command, and one path for each key");
     if (rc < 0)
         return rc;
     label_request(exec, call->spec);
+
     if (exec->user)
         rc = authorize(call);
     if (rc == 0 && call->spec->flags & RESP_WRITE && exec->store->storage)
         rc = admit_record(call, may_grow(call->spec), 0);
+    if (rc == 0 && call->spec->flags & RESP_SCRIPT && call->spec->flags & RESP_WRITE)
+        rc = redis_fetch_cold_keys(call);
     if (rc < 0)
         return rc;
+
     call->value_bytes_left = READ_BYTES_MAX - (call->path_count > 1 ? call->path_count * VALUE_HEADER_BYTES : 0);
     rc = run_command(call);
+
+    /* A failed request may be sent again, so after the first effect every error must be the command's reply. */
     if (rc == 0 || (!exec->changed && fails_request(rc)))
         return rc;
+
+    /* The request itself succeeds, so its error must be counted here. */
     exec->store->activity.ops.errors[exec->store->activity.redis_label.op]++;
     call->tail.file = NULL;
     reply_error(call, 0, rc);
@@ -286,27 +306,39 @@ static int check_transaction(struct redis_call *call, struct command_reader *rea
             rc = redis_plan_command(&transaction->plan);
         if (rc < 0)
             return rc;
+
+        /* Up to its first write, a transaction can wait when it reads. A script may itself make that write. */
+        bool is_writing_script = call->spec->flags & RESP_SCRIPT && call->spec->flags & RESP_WRITE;
+        if (transaction->writes || is_writing_script)
+            (void)redis_fetch_cold_keys(call); /* the result stays set, so that all keys are fetched together */
         transaction->writes |= call->spec->flags & RESP_WRITE;
         transaction->grows |= may_grow(call->spec);
     }
     return reader->next_path == exec->request->inode_count ? 0 : reject(exec, "there must be one path for each key");
 }
 
+/* Runs one command of an admitted transaction. An error becomes that command's reply. */
 static void run_in_transaction(struct redis_call *call)
 {
     struct exec *exec = call->exec;
     struct buf *out = call->out.out;
     size_t start = out->len;
     uint64_t left = call->value_bytes_left;
+
+    /* check_transaction has authorized the command, but an earlier write may have changed where its keys lead. */
     int rc = exec->user && exec->changed ? authorize(call) : 0;
     if (rc == 0)
         rc = run_command(call);
+
+    /* redis_reply_range deducts values from the budget. Any other long reply, such as a list of keys, is deducted
+     * here. */
     size_t appended = out->len - start;
-    if (rc == 0 && left == call->value_bytes_left && appended > SHORT_REPLY_BYTES) { /* a list of keys */
+    if (rc == 0 && left == call->value_bytes_left && appended > SHORT_REPLY_BYTES) {
         if (appended > left)
             rc = redis_fail(call, "ERR the replies of the transaction are too long; send fewer commands at a time");
         call->value_bytes_left -= appended < left ? appended : left;
     }
+
     if (rc < 0)
         reply_error(call, start, rc);
     if (call->spec->flags & RESP_WRITE) /* the command may have removed a directory that lookups remember */
@@ -322,7 +354,7 @@ __attribute__((noinline)) static int run_transaction(struct redis_call *call, st
     call->in_transaction = true;
     call->value_bytes_left = TRANSACTION_BYTES_MAX;
     int rc = check_transaction(call, reader, &transaction);
-    if (rc < 0)
+    if (rc < 0 || (rc = call->exec->tree->cold.read_error) < 0)
         return rc;
     exec_record_read_all(call->exec);
     if (request->name.len && !redis_watch_holds(call, request->name, request->inodes)) {
@@ -409,24 +441,37 @@ static int reject_script_at_limit(struct redis_call *call)
     return redis_fail(call, "OOM command not allowed when used memory > 'maxmemory'. (%s)", text);
 }
 
+/* Admits and runs one command of a script. Returns 0 if the script gets a reply, which may be an error. A negative
+ * result fails the whole request, which has then changed nothing. */
 static int run_in_script(struct redis_call *call, bool may_restart)
 {
     struct exec *exec = call->exec;
     bool writes = call->spec->flags & RESP_WRITE, was_admitted = exec->is_admitted;
     may_restart &= !exec->changed;
     exec->only_inspects = only_inspects[call->spec->id];
+
     int rc = exec->user ? authorize(call) : 0;
     if (rc == 0 && writes && may_restart && has_busy_undeclared_key(call))
         return -EINPROGRESS;
+
     if (rc == 0 && writes && (rc = admit_script_record(call)) == 0)
         rc = admit_script_memory(call, may_restart);
     if (rc == 0)
         rc = run_command(call);
+
+    /* admit_script_memory has cleared the flag, on which the later commands of a transaction rely. */
     exec->is_admitted = was_admitted;
-    if (writes)
+    if (writes) /* the command may have removed a directory that lookups remember */
         exec_forget_lookups(exec);
-    if (rc == 0 || (may_restart && !exec->changed && rc != -EACCES && fails_request(rc)))
+    if (rc == 0)
+        return 0;
+
+    /* Before its first effect, the request can still evict, wait or be redirected. That would not cure a missing
+     * permission, which the script gets as NOPERM. */
+    if (may_restart && !exec->changed && rc != -EACCES && fails_request(rc))
         return rc;
+
+    /* No eviction follows, so the script gets the error that Redis sends when it is full. */
     if (rc == -ENOSPC && exec->need.limit_id)
         rc = reject_script_at_limit(call);
     else if (rc == -ENOSPC && exec->need.bytes)
@@ -444,7 +489,10 @@ int redis_EVAL(struct redis_call *call) { return redis_eval(call, run_in_script)
 /* --- the reply --- */
 
 /* Returns the number of pieces that the call's tail may need, with the CRLF after it. */
-static size_t tail_pieces_max(const struct redis_call *call) { return 2 * (call->tail.length / CHUNK_BYTES + 2) + 1; }
+static size_t tail_pieces_max(const struct redis_call *call)
+{
+    return tree_value_pieces_max(call->tail.file, call->tail.offset, call->tail.length) + 1;
+}
 
 static int finish_reply(struct redis_call *call)
 {

@@ -5,6 +5,8 @@
 #include "kvcore/store/redis/handlers.h"
 #include "kvcore/store/redis/value.h"
 
+#include <stdckdint.h>
+
 enum { NS_PER_MS = 1000000 };
 
 static const int64_t last_unix_ms = 8835955200000; /* 2250-01-01 */
@@ -21,8 +23,8 @@ int redis_parse_expiry(struct redis_call *call, struct bytes text, unsigned flag
     int rc = redis_parse_integer(call, text, &ms);
     if (rc < 0)
         return rc;
-    if ((flags & REDIS_TIME_POSITIVE && ms <= 0) || __builtin_mul_overflow(ms, flags & REDIS_TIME_MS ? 1 : 1000, &ms) ||
-        __builtin_add_overflow(ms, flags & REDIS_TIME_UNIX ? 0 : now_ms, &ms))
+    if ((flags & REDIS_TIME_POSITIVE && ms <= 0) || ckd_mul(&ms, ms, flags & REDIS_TIME_MS ? 1 : 1000) ||
+        ckd_add(&ms, ms, flags & REDIS_TIME_UNIX ? 0 : now_ms))
         return redis_fail(call, "ERR invalid expire time in '%s' command", call->spec->name);
     ms = ms < now_ms ? now_ms : ms < last_unix_ms ? ms : last_unix_ms;
     *ret_expires_ns = exec->expiry_now_ns + (ms - now_ms) * NS_PER_MS;
@@ -58,6 +60,7 @@ static int parse_conditions(struct redis_call *call, struct expire_conditions *c
         }
         *condition = true;
     }
+
     if (conditions->nx && (conditions->xx || conditions->gt || conditions->lt))
         return redis_fail(call, "ERR NX and XX, GT or LT options at the same time are not compatible");
     if (conditions->gt && conditions->lt)

@@ -25,6 +25,8 @@ static void find_blocker(const struct exec *exec, struct redis_key *key)
     struct inode *dir = exec->tree->root, *inode = dir;
     struct bytes path = key->path->name, rest = path, name = {0};
     bool is_link = false;
+
+    /* The failed lookup does not say where it has stopped, so walk the path again, one name at a time. */
     key->is_direct = true;
     while (inode && inode_is_dir(inode) && key_next(&rest, &name)) {
         dir = inode;
@@ -34,8 +36,12 @@ static void find_blocker(const struct exec *exec, struct redis_key *key)
             inode = tree_walk(exec->tree, prefix, true, exec->expiry_now_ns, lookup) == 0 ? lookup->inode : NULL;
         key->is_direct &= !is_link;
     }
-    bool is_database = dir->id == ROOT_ID && resp_db_of_name(name); /* such a file is no key, so it must not move */
-    key->is_blocked = inode && inode_is_file(inode) && !is_link && !is_database && rest.len;
+
+    /* A file in the way moves to "@value" when a key is created below it. One with the name of a database is no key,
+     * so it must not move. */
+    bool is_database = dir->id == ROOT_ID && resp_db_of_name(name);
+    bool is_plain_file = inode && inode_is_file(inode) && !is_link;
+    key->is_blocked = is_plain_file && !is_database && rest.len;
     lookup->inode = lookup->expired = NULL;
     lookup->dir = key->is_blocked ? dir : NULL;
     lookup->name = name;

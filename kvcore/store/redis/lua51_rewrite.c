@@ -98,9 +98,11 @@ static size_t skip_space_and_comments(struct bytes text, size_t at)
     }
 }
 
+/* Returns the position after the token that starts at `at`. */
 static size_t skip_token(struct bytes text, size_t at)
 {
     int first = byte_at(text, at), second = byte_at(text, at + 1);
+
     if (isdigit(first) || (first == '.' && isdigit(second)))
         return skip_numeral(text, at);
     if (is_name_byte(first)) {
@@ -108,10 +110,13 @@ static size_t skip_token(struct bytes text, size_t at)
             at++;
         return at;
     }
+
     if (first == '"' || first == '\'')
         return skip_quoted_string(text, at);
     if (measure_delimiter(text, at, '['))
         return skip_long_string(text, at);
+
+    /* The operators of several bytes include those of Lua 5.4, by which is_native_syntax recognizes a script. */
     if (first == '.' && second == '.')
         return at + (byte_at(text, at + 2) == '.' ? 3 : 2);
     if ((first == second && is_in(first, "/<>:")) || (second == '=' && is_in(first, "=~<>")))
@@ -146,11 +151,16 @@ static void track_declarations(struct lexer *lexer)
     bool is_item = is_name_byte(byte_at(token, 0)) && IS_ANY(lexer->tokens[1], "local", "for", "(", ",", "=");
     int next = byte_at(lexer->source, skip_space_and_comments(lexer->source, lexer->at));
     bool is_field = (is_item && is_in(next, ".[")) || is_token(token, ".") || is_token(lexer->tokens[1], ".");
+
     if (IS_ANY(token, "local", "for", "function")) {
         lexer->place = is_token(token, "function") ? BEFORE_PARAMETERS : IN_NAMES;
         lexer->earlier_names = lexer->own_names;
         return;
     }
+
+    /* A declared name hides the library of that name. If the library itself then appears as a value, and not as a
+     * field or a call, the declaration has only copied it. The name is then the library's again, unless an earlier
+     * declaration has hidden it. */
     if (lexer->place == BEFORE_PARAMETERS)
         lexer->place = is_token(token, "(") ? IN_NAMES : BEFORE_PARAMETERS;
     else if (lexer->place == IN_NAMES && is_token(token, "="))
@@ -264,15 +274,21 @@ static bool can_reach_native_field(lua_State *lua, struct bytes source, unsigned
     int depth = 0, dead_depth = 0; /* of the current block, and of the branch that no run takes, or 0 */
     uint64_t decided = 0; /* a stack with a bit for each open block, which is set after a condition that is true */
     uint64_t nested = 0;  /* a stack with a bit for each open block or bracket, which is set for a bracket */
+
     while (advance(&lexer)) {
         if (!dead_depth && follows_native_field(&lexer))
             return true;
+
+        /* A name that the script assigns to is no constant. Inside brackets, `=` and `,` belong to a table or a
+         * call. */
         if (!dead_depth && !(nested & 1) && follows_assigned_name(&lexer))
             assigned_names |= library_bit(tokens[1]);
         if (IS_ANY(tokens[0], "{", "(", "if", "do", "function"))
             nested = nested << 1 | IS_ANY(tokens[0], "{", "(");
         else if (IS_ANY(tokens[0], "}", ")", "end"))
             nested >>= 1;
+
+        /* A dead branch ends at the next `elseif`, `else` or `end` of its own block. */
         if (dead_depth == depth && IS_ANY(tokens[0], "elseif", "else", "end"))
             dead_depth = 0;
         if (IS_ANY(tokens[0], "if", "do", "function")) {
@@ -284,13 +300,22 @@ static bool can_reach_native_field(lua_State *lua, struct bytes source, unsigned
         }
         if (dead_depth || !IS_ANY(tokens[0], "if", "elseif", "else"))
             continue;
-        int value = decided & 1 ? 0 : is_token(tokens[0], "else") ? -1 : evaluate_condition(lua, lexer, assigned_names);
+
+        /* A branch is dead if its condition is always false, or if an earlier one of the same `if` is always true. */
+        int value = -1;
+        if (decided & 1)
+            value = 0;
+        else if (!is_token(tokens[0], "else"))
+            value = evaluate_condition(lua, lexer, assigned_names);
         decided |= value == 1;
         dead_depth = value == 0 ? depth : 0;
     }
+
+    if (follows_native_field(&lexer))
+        return true; /* the field is the last token */
+
     /* In a loop or a function, an assignment also affects the conditions before it. */
-    return follows_native_field(&lexer) ||
-           (assigned_names != known_names && can_reach_native_field(lua, source, assigned_names));
+    return assigned_names != known_names && can_reach_native_field(lua, source, assigned_names);
 }
 
 static bool is_native_source(lua_State *lua, struct bytes source)

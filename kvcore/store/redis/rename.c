@@ -135,16 +135,21 @@ static int rename_key(struct redis_call *call, struct key_pair *pair)
 {
     struct exec *exec = call->exec;
     const struct lookup_result *from = &pair->from.lookup, *to = &pair->to.lookup;
+
+    /* Creating the target's parents may move the source, so the source's name is looked up afterwards. */
     int rc = prepare_target(call, pair);
     if (rc == 0)
         rc = pair->from.inode ? redis_key_find_name(call, &pair->from) : -ENOENT;
     if (rc < 0 || (from->dir == to->dir && bytes_equal(from->name, to->name)))
         return rc;
+
     if (from->inode == to->inode) /* for two hard links of one file, rename(2) would keep both */
         return redis_key_remove(call, &pair->from);
+    /* All names of a file must end up on one shard. */
     if (inode_nlink(from->inode) > 1 && exec_crosses_migration(exec, from->dir, from->name, to->dir, to->name))
         return redis_fail(call,
                           "TRYAGAIN the key has hard links, and one of the two names is migrating to another shard");
+
     struct effect effect = exec_effect(exec, EFFECT_RENAME);
     effect.dir = from->dir->id;
     effect.name = from->name;
@@ -153,6 +158,7 @@ static int rename_key(struct redis_call *call, struct key_pair *pair)
     exec_forget_lookups(exec);
     if ((rc = exec_remove(exec, &effect)) < 0)
         return rc;
+
     exec_inherit_ttl(exec, &effect.ret_inode, to->inode ? NULL : from->dir);
     transient_dirs_prune(exec, from->dir);
     return 0;
@@ -193,23 +199,32 @@ int redis_MOVE(struct redis_call *call)
 static int admit_copy(struct redis_call *call, const struct key_pair *pair)
 {
     uint64_t size = inode_size(pair->from.inode);
-    uint64_t bytes = (size < CHUNK_BYTES ? size : 2 * CHUNK_BYTES) + size / CHUNK_BYTES * 2 * sizeof(void *);
     if (size > COPY_BYTES_MAX)
         return redis_fail(call, "ERR the value is too large to copy in one command; use cp on a mount");
+
+    /* The copy shares whole chunks, so it needs memory only for the pointers to them and for the partial ones. */
+    uint64_t bytes = (size < CHUNK_BYTES ? size : 2 * CHUNK_BYTES) + size / CHUNK_BYTES * 2 * sizeof(void *);
+    bytes += cold_copy_cost(inode_cold(pair->from.inode), 0, size);
     int rc = redis_charge(call, size / CHUNK_BYTES);
     if (rc == 0)
         rc = pair->to.inode ? overwrite_plan(call->exec, &pair->to.lookup, 0, &bytes)
                             : redis_key_check_create(call, &pair->to);
+
+    /* A transaction has admitted the disk space for all its copies (redis_plan.copied_bytes). A script has not, so
+     * eval.c rejects its COPY. */
     if (rc == 0 && !call->in_transaction)
         rc = exec_admit_record(call->exec, (struct storage_need){.data_bytes = inode_stored_bytes(pair->from.inode)});
+    if (rc < 0)
+        return rc;
+
+    /* A directory's limit counts the whole value, although the chunks are shared. */
     uint64_t charge = file_counts_value_bytes(pair->from.inode);
-    if (rc == 0 && pair->to.inode)
+    if (pair->to.inode) {
         exec_charge_value(call->exec, pair->to.inode, charge, charge);
-    else if (rc == 0)
-        exec_charge_create(call->exec, &pair->to.lookup, S_IFREG, charge);
-    return rc < 0 ? rc
-                  : exec_admit(call->exec, bytes + (pair->to.inode ? inode_ext_cost(pair->to.inode)
-                                                                   : redis_key_create_cost(call, &pair->to, 0)));
+        return exec_admit(call->exec, bytes + inode_ext_cost(pair->to.inode));
+    }
+    exec_charge_create(call->exec, &pair->to.lookup, S_IFREG, charge);
+    return exec_admit(call->exec, bytes + redis_key_create_cost(call, &pair->to, 0));
 }
 
 static int replace_target(struct exec *exec, struct key_pair *pair, int64_t expires_ns)

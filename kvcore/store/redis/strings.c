@@ -91,15 +91,20 @@ static size_t parse_set_option(const struct bytes *arg, size_t left, struct set_
         options->replies_old = true;
         return 1;
     }
+
     enum condition condition = resp_arg_is(*arg, "nx")     ? IF_MISSING
                                : resp_arg_is(*arg, "xx")   ? IF_EXISTS
                                : resp_arg_is(*arg, "ifeq") ? IF_EQUAL
                                                            : ALWAYS;
     if (condition == ALWAYS)
         return parse_expiry_option(arg, left, options);
+
+    /* NX and XX may be repeated, but IFEQ may not. */
     size_t taken = condition == IF_EQUAL ? 2 : 1;
-    if (taken > left || (options->condition != ALWAYS && (options->condition != condition || condition == IF_EQUAL)))
+    bool conflicts = options->condition != ALWAYS && (options->condition != condition || condition == IF_EQUAL);
+    if (taken > left || conflicts)
         return 0;
+
     options->condition = condition;
     options->expected = arg[taken - 1];
     return taken;
@@ -202,6 +207,7 @@ int redis_MSET(struct redis_call *call)
     struct redis_key key;
     if (call->argc % 2 == 0)
         return redis_fail(call, "ERR wrong number of arguments for '%s' command", call->spec->name);
+
     struct redis_plan plan = redis_plan_begin(call);
     int rc = 0;
     for (size_t i = 0; rc == 0 && i < call->path_count; i++) {
@@ -215,12 +221,16 @@ int redis_MSET(struct redis_call *call)
     }
     if (rc == 0)
         rc = redis_plan_admit(&plan);
-    call->exec->tree->batch.next = 0; /* the keys are looked up a second time */
+
+    /* Creating a key may move other inodes (key.h), so each key is looked up a second time, from the batch's start. */
+    call->exec->tree->batch.next = 0;
     for (size_t i = 0; rc == 0 && i < call->path_count; i++) {
         rc = redis_key_find(call, &call->paths[i], &key);
         if (rc == 0)
             rc = redis_value_set(call, &key, call->argv[2 + 2 * i], REDIS_NO_EXPIRY);
     }
+
+    /* After an error, exec_resp.c discards this reply. */
     if (only_missing)
         resp_write_int(&call->out, 1);
     else

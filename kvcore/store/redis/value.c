@@ -63,14 +63,21 @@ int redis_value_set(struct redis_call *call, struct redis_key *key, struct bytes
     bool expires = expires_ns != REDIS_NO_EXPIRY && expires_ns != REDIS_KEEP_EXPIRY;
     if (expires && expires_ns <= exec->expiry_now_ns)
         return key->inode ? redis_key_remove(call, key) : 0;
+
     /* An argument of the request stays valid, so the log need not copy it. That of a script does not. */
     if (value.len > REDIS_FLOAT_BYTES_MAX && !call->script)
         exec->store->request_value = value;
+
     if (!key->inode)
         return expires ? create_expiring(call, key, value, expires_ns) : redis_key_create(call, key, value);
-    if (exec->user &&
-        (authz_check_rewrite(exec, key->path, key->inode) < 0 || (expires && authz_check_expiry(exec, key->inode) < 0)))
-        return -EACCES;
+
+    /* Check both permissions before the write, so that a rejected command leaves the value unchanged. */
+    if (exec->user) {
+        if (authz_check_rewrite(exec, key->path, key->inode) < 0)
+            return -EACCES;
+        if (expires && authz_check_expiry(exec, key->inode) < 0)
+            return -EACCES;
+    }
     int rc = overwrite_file(exec, &key->lookup, value, &key->inode);
     return rc < 0 || expires_ns == REDIS_KEEP_EXPIRY ? rc : exec_replace_expiry(exec, &key->inode, expires_ns);
 }

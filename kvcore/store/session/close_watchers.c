@@ -273,13 +273,22 @@ void close_watchers_mark_result(struct exec *exec)
     const struct kv_request *request = exec->request;
     struct kv_reply *reply = exec->reply;
     enum kv_op op = request->op;
+
+    /* Attributes carry the mark if they come from a write or from `stat` by id (docs/dev/protocol.md, "Watched
+     * files"). */
     if (reply->kind == KV_REPLY_ATTR) {
         bool is_lookup = op == KV_OP_STAT && request->inode.kind != KV_REF_ID;
         reply->attr.watched =
             !is_lookup && S_ISREG(reply->attr.mode) && is_watched(exec, tree_find(exec->tree, reply->attr.id));
-    } else if (!reply->has_post_op &&
-               (op == KV_OP_WRITE || op == KV_OP_APPEND || op == KV_OP_FALLOCATE || op == KV_OP_COPY)) {
-        reply->has_post_op = is_watched(exec, find_inode(exec, op == KV_OP_COPY ? &request->target : &request->inode));
+        return;
+    }
+
+    /* If the reply gets post-op attributes, close_watchers_mark_post_op marks those instead. */
+    if (reply->has_post_op)
+        return;
+    if (op == KV_OP_WRITE || op == KV_OP_APPEND || op == KV_OP_FALLOCATE || op == KV_OP_COPY) {
+        const struct kv_ref *written = op == KV_OP_COPY ? &request->target : &request->inode;
+        reply->has_post_op = is_watched(exec, find_inode(exec, written));
     }
 }
 
@@ -293,10 +302,15 @@ void close_watchers_mark_post_op(struct exec *exec)
 {
     struct kv_reply *reply = exec->reply;
     const struct kv_request *request = exec->request;
+
+    /* The rename has been applied, so the moved inode has the new name. After an exchange, the other has the old
+     * name. */
     const struct inode *moved = request->op == KV_OP_RENAME ? find_inode(exec, &request->target) : NULL;
     const struct inode *other = moved && request->options & KV_OPT_EXCHANGE ? find_inode(exec, &request->inode) : NULL;
     if (!reply->has_post_op)
         reply->has_post_op = moves_watched(exec, moved) || moves_watched(exec, other);
+
+    /* A directory is marked only if it has moved, which means that the files below it may now be watched. */
     for (size_t i = 0; reply->post_op_attrs && i < reply->post_op_count; i++) {
         struct kv_attr *attr = &exec->store->post_op_attrs.attrs[i];
         if (S_ISREG(attr->mode))

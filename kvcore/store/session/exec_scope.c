@@ -110,20 +110,28 @@ void store_scope_add_leases(struct store *store, struct resumable_session *resum
 {
     const struct grants *grants = &store->coherence->grants;
     if (!resumable->lease_scope.bounded && !resumable->scope_index)
-        return;
+        return; /* the scope covers everything, and there is no record to wait for */
+
+    /* If some of the new leases are unknown, only an unbounded scope is sure to cover them. */
     struct lease_scope more = grants->incomplete ? (struct lease_scope){0} : LEASE_SCOPE_EMPTY;
     for (size_t at = 0; at < grants->out_of_scope.len; at += sizeof(uint64_t)) {
         uint64_t id;
         memcpy(&id, grants->out_of_scope.data + at, sizeof id);
         add_lease(&more, store->state.tree, id);
     }
-    bool is_in_scope =
-        (more.bounded && more.count == 0) || grow_scope(store, resumable, &resumable->lease_scope, &more);
+
+    bool has_nothing_new = more.bounded && more.count == 0;
+    bool is_in_scope = has_nothing_new || grow_scope(store, resumable, &resumable->lease_scope, &more);
     lease_scope_close(&more);
+
+    /* The record of an earlier request may be uncommitted too, so the reply waits even if the scope has not grown. */
     if (is_in_scope && !is_stalled(store, resumable->scope_index)) {
         await_scopes(store, resumable, wait);
         return;
     }
+
+    /* The next primary might not know of these leases, so the client must not use them. Its kernel caches the result
+     * of its own rename regardless of the reply. */
     coherence_hide_leases(reply);
     if (request->op == KV_OP_RENAME && !reply->error)
         coherence_recall_renamed(store->coherence, &resumable->session.lease_client, request);
@@ -176,17 +184,22 @@ static size_t review_scopes(struct store *store, struct resumable_session *resum
 {
     const struct session *session = &resumable->session;
     struct scope_review review = {store->state.tree, LEASE_SCOPE_EMPTY, LEASE_SCOPE_EMPTY};
-    size_t leases = session->lease_client.joined ? session->lease_client.holder.count : 0,
-           locks = session->locker.count;
+    size_t leases = session->lease_client.joined ? session->lease_client.holder.count : 0;
+    size_t locks = session->locker.count;
+
+    /* Too many leases would take too long to examine, and the old scope still covers all that the client uses. */
     if (leases > SCOPE_REVIEW_MAX)
         lease_scope_add_all(&review.lease_scope, &resumable->lease_scope);
     else if (session->lease_client.joined)
         leases_each_inode(&store->coherence->leases, &session->lease_client.holder, on_leased, &review);
-    /* Requests that wait for the grace period are not in the lock table yet. */
+
+    /* A bounded lock scope is kept, so that the session can lock there again when no scope can grow. Requests that
+     * wait for the grace period are not in the lock table yet. */
     if (resumable->lock_scope.bounded || locks > SCOPE_REVIEW_MAX || !TAILQ_EMPTY(&store->grace_lock_requests))
         lease_scope_add_all(&review.lock_scope, &resumable->lock_scope);
     else
         locker_each_inode(&session->locker, on_locked, &review);
+
     bool differs = !lease_scope_equal(&review.lease_scope, &resumable->lease_scope) ||
                    !lease_scope_equal(&review.lock_scope, &resumable->lock_scope);
     if (differs && can_log_scopes(store)) {
@@ -196,6 +209,7 @@ static size_t review_scopes(struct store *store, struct resumable_session *resum
         /* A lease that was removed from its reply may add a new entry here, on which later replies rely. */
         resumable->scope_index = log_scopes(store, resumable, &resumable->lease_scope, &resumable->lock_scope, true);
     }
+
     lease_scope_close(&review.lease_scope);
     lease_scope_close(&review.lock_scope);
     return (leases > SCOPE_REVIEW_MAX ? 0 : leases) + (locks > SCOPE_REVIEW_MAX ? 0 : locks);

@@ -272,6 +272,19 @@ static int add_resumable(struct store *store, uint64_t key, struct resumable_ses
     return 0;
 }
 
+/* Another release may resume the session, as after the downgrade of a mount, so each connection sends `supports` again.
+ */
+static void forget_features(struct session *session)
+{
+    session->supports_spread = session->supports_logged = session->supports_closes = session->supports_streams = false;
+    session->release[0] = '\0';
+
+    /* coherence_leave resets these only for a session with leases. */
+    struct lease_client *client = &session->lease_client;
+    client->supports_file_cache = client->supports_trees = false;
+    client->supports_xattr_digests = client->supports_targets = false;
+}
+
 /* Resumes or starts the resumable session for this connection. The client has dropped all its caches, so the session
  * has no leases left and no write waits for it. */
 static int attach_resumable(struct exec *exec, bool *ret_resumed, bool *ret_expired)
@@ -281,14 +294,17 @@ static int attach_resumable(struct exec *exec, bool *ret_resumed, bool *ret_expi
     struct resumable_session *resumable = key ? sessions_find(&store->state.sessions, key) : NULL;
     if (exec->session->resumable)
         return kv_reply_fail(exec->reply, -EINVAL, "hello: this connection already has a resumable session");
+
     if (resumable && resumable->session.user_is_known && resumable->session.user != exec->session->user)
         resumable = NULL; /* another user's session: do not hand over its locks, inodes and replies */
     *ret_resumed = resumable;
     *ret_expired = resumable && resumable->expired;
+
     if (resumable) {
         drop_deferred(store, &resumable->session);
         if (store->coherence)
             coherence_leave(store->coherence, &resumable->session.lease_client);
+        /* Expiry runs in slices. Finish it now, or a later slice would take the locks that the client acquires next. */
         if (resumable->session.is_expiring)
             fencing_expire_locks(store, &resumable->session, SIZE_MAX);
         cleanup_schedule(store);
@@ -296,12 +312,15 @@ static int attach_resumable(struct exec *exec, bool *ret_resumed, bool *ret_expi
         if (resumable->awaiting_reclaim)
             exec_begin_reclaim(exec, resumable);
     } else {
+        /* In a cluster a client uses one key on all shards, by which its locks migrate (lock_handoff.h). */
         int rc = add_resumable(store, store->state.ownership.map ? key : 0, &resumable);
         if (rc < 0)
             return rc;
     }
+
     store_session_login(store, &resumable->session, exec->session->user);
-    resumable->must_reconnect = resumable->session.supports_logged = resumable->session.supports_closes = false;
+    resumable->must_reconnect = false;
+    forget_features(&resumable->session);
     exec->outcome->session = resumable;
     return 0;
 }
@@ -431,6 +450,7 @@ struct hello_result {
     bool is_resumable, is_resumed, is_expired, has_leases;
 };
 
+/* docs/dev/operations.md describes each field. Many only announce a feature that earlier releases lack. */
 static int reply_to_hello(struct exec *exec, const struct session *session, struct hello_result result)
 {
     const struct kv_request *request = exec->request;
@@ -438,6 +458,7 @@ static int reply_to_hello(struct exec *exec, const struct session *session, stru
     const struct coherence *coherence = store->coherence;
     struct resumable_session *resumable = exec->outcome->session;
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
+
     fields_text(&fields, "server", "kvcored");
     fields_text(&fields, "version", "%s", KVFS_VERSION);
     fields_number(&fields, "protocol", 1);
@@ -445,6 +466,7 @@ static int reply_to_hello(struct exec *exec, const struct session *session, stru
     fields_number(&fields, "closes", 1);
     if (resumable)
         fields_number(&fields, "session_id", session->id);
+
     if (result.is_resumable) {
         fields_number(&fields, "resumed", result.is_resumed);
         fields_number(&fields, "rounds", 1);
@@ -454,6 +476,8 @@ static int reply_to_hello(struct exec *exec, const struct session *session, stru
         fields_number(&fields, "parts", 1);
         fields_number(&fields, "min_size", 1);
     }
+    if (store->tier)
+        fields_number(&fields, "streams", 1);
     if (resumable && close_watchers_exist(store))
         fields_number(&fields, "watched", 1);
     if (request->options & (KV_OPT_SESSION | KV_OPT_LEASE | KV_OPT_REPLICA)) {
@@ -461,17 +485,23 @@ static int reply_to_hello(struct exec *exec, const struct session *session, stru
         fields_number(&fields, "statfs_id", 1);
         fields_number(&fields, "keep_limits", 1);
     }
-    if (result.is_expired || session->expired_locker.count ||
-        (session->resumable && session->resumable->awaiting_reclaim))
+
+    /* `restarted` makes the client reclaim its locks and unlinked inodes, which it must also do after an expiry. */
+    bool awaits_reclaim = session->resumable && session->resumable->awaiting_reclaim;
+    if (result.is_expired || session->expired_locker.count || awaits_reclaim)
         fields_number(&fields, "restarted", 1);
+
     if (role_reports_loading(&store->role))
         fields_number(&fields, "loading", store->role.loaded_percent);
     else if (!store->role.is_replica)
         add_verifier_fields(&fields, store, resumable);
+
+    /* A client without leases gets no `lease_ms`, but must know for how long its locks outlast a disconnection. */
     if (resumable && !result.has_leases)
         fields_number(&fields, "resume_ms", (uint64_t)store_lease_ms(store));
     if (resumable && !result.has_leases && resumable->locks_unchecked)
         fields_number(&fields, "unchecked", 1);
+
     if (result.has_leases) {
         fields_number(&fields, "lease_ms", (uint64_t)coherence->lease_ms);
         if (coherence->cache_lease_ms && coherence->cache_lease_ms < coherence->lease_ms)
@@ -483,10 +513,13 @@ static int reply_to_hello(struct exec *exec, const struct session *session, stru
         fields_number(&fields, "file_cache", 1);
         fields_number(&fields, "time_ms", (uint64_t)(clock_real_ns(store->options.clock) / 1000000));
     }
+
     add_shard_fields(&fields, store);
     return fields_finish(&fields, exec->reply);
 }
 
+/* Admits a connection, and starts or resumes its session. A resumable session is logged with its lease duration, so
+ * that the next primary waits for its leases. */
 int exec_HELLO(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -496,6 +529,7 @@ int exec_HELLO(struct exec *exec)
     bool leases = coherence && request->options & KV_OPT_LEASE && !store->role.is_replica;
     bool is_resumable = wants_resumable(store, request);
     bool resumed = false, expired = false;
+
     const struct role_request query = {.op = KV_OP_HELLO,
                                        .is_authenticated = exec->session->authenticated,
                                        .reads_replica = request->options & KV_OPT_REPLICA,
@@ -507,11 +541,14 @@ int exec_HELLO(struct exec *exec)
     /* Sentinels, other nodes and monitors keep using a connection to a replica after MOVED. */
     if (rc == KV_MOVED && request->options & KV_OPT_CLIENT && !exec->session->resumable)
         set_client(exec->session, request->name);
+
     /* While the store is loading, the sessions of the previous run are not known yet. */
     if (rc == 0 && is_resumable && !role_reports_loading(&store->role))
         rc = attach_resumable(exec, &resumed, &expired);
     if (rc < 0)
         return rc;
+
+    /* From here on, a resumable session replaces that of the connection. */
     struct resumable_session *resumable = exec->outcome->session;
     struct session *session = resumable ? &resumable->session : exec->session;
     if (resumable)
@@ -520,6 +557,7 @@ int exec_HELLO(struct exec *exec)
     session->knows_cluster = store->state.ownership.map;
     session->predates_map |= !session->knows_cluster;
     bool renamed = request->options & KV_OPT_CLIENT && set_client(session, request->name);
+
     rc = leases ? coherence_join(coherence, &session->lease_client) : 0;
     if (rc < 0)
         return rc;
@@ -528,6 +566,9 @@ int exec_HELLO(struct exec *exec)
         inuse_queries_join(&coherence->inuse_queries, &session->lease_client.inuse);
     if (leases && resumed)
         exec_query_cached_holds(exec, resumable);
+
+    /* A new or expired session has no leases or locks, so its scopes start over. The client of an expired one may
+     * still rely on a lock that it has lost (fencing.h). */
     if (resumable && (!resumed || expired)) {
         resumable->locks_unchecked = expired;
         session_reset_scopes(resumable, store->is_replicated);
@@ -535,13 +576,19 @@ int exec_HELLO(struct exec *exec)
     }
     if (resumable && leases)
         session->lease_client.scope = &resumable->lease_scope;
+
+    /* A handoff from another shard has created or revived the session (store_session_import). Its scopes cover the
+     * locks that came with it, so these flags must not cause the reset above. They only tell the client of its loss. */
     if (resumable && (resumable->was_expired || resumable->was_unknown)) {
         resumed = !resumable->was_unknown;
         expired |= resumable->was_expired;
         resumable->was_expired = resumable->was_unknown = false;
     }
-    if (resumable)
-        log_if_changed(exec, resumable, resumed && !expired && !renamed, leases ? (uint32_t)coherence->lease_ms : 0);
+
+    if (resumable) {
+        bool is_logged = resumed && !expired && !renamed;
+        log_if_changed(exec, resumable, is_logged, leases ? (uint32_t)coherence->lease_ms : 0);
+    }
     return reply_to_hello(exec, session, (struct hello_result){is_resumable, resumed, expired, leases});
 }
 
@@ -561,25 +608,33 @@ int exec_CLAIM(struct exec *exec)
     struct session *session = exec->session;
     if (request->options & KV_OPT_CHECKED)
         return fencing_clear_unchecked(exec);
+
+    /* The client reclaims its locks before the empty `claim`, so it no longer wants the remaining expired ones. */
     if (!request->inode_count)
         fencing_end_expired_locks(exec->store, session);
     if (!session->resumable || !session->resumable->awaiting_reclaim)
         return 0; /* a resent claim, or a session that has lost nothing */
+
     for (size_t i = 0; i < request->inode_count; i++) {
         liveness_report(LIVENESS_ITEM_BYTES);
         const struct kv_ref *ref = &request->inodes[i];
         const struct inode *inode = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
         bool is_held = inode && inode->flags & INODE_EXT && inode_ext(inode)->holds && exec_is_visible(exec, inode);
-        int rc = is_held && !radix_find(&session->held, ref->id) ? exec_reclaim_hold(exec, session, inode) : 0;
+        if (!is_held)
+            continue;
+
+        /* An interrupted reclaim may have given the session this inode already. The claim then only confirms it. */
+        int rc = radix_find(&session->held, ref->id) ? 0 : exec_reclaim_hold(exec, session, inode);
         if (rc < 0) {
             radix_close(&session->unconfirmed, &exec->tree->mem); /* the remaining ids may be among them */
             return rc;
         }
-        if (is_held)
-            radix_remove(&session->unconfirmed, &exec->tree->mem, ref->id);
+        radix_remove(&session->unconfirmed, &exec->tree->mem, ref->id);
     }
     if (request->inode_count)
         return 0;
+
+    /* The list is complete. The grace period may have been waiting only for this session. */
     exec_complete_reclaim(exec, session);
     sessions_end_reclaim(&exec->store->state.sessions, session->resumable);
     (void)store_end_grace_if_due(exec->store);
@@ -634,6 +689,15 @@ static const char *compare_credentials(const struct session_credentials *a, cons
     return has_passwords || has_cas ? "same" : "";
 }
 
+/* Before 0.6.0, kv prints each field as a column of its table, and scripts count the columns. */
+static bool accepts_release_field(const struct session *requester)
+{
+    if (strcmp(requester->client, "kvproxy") == 0)
+        return false; /* it may be forwarding the request of such a kv */
+    return requester->release[0] || strcmp(requester->client, "kv") != 0;
+}
+
+/* Lists one page of the unexpired sessions. The option `since` is the last id of the previous page. */
 int exec_CLIENTS(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -642,12 +706,15 @@ int exec_CLIENTS(struct exec *exec)
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     int64_t now_ms = clock_mono_ms(exec->store->options.clock);
     size_t held_share = compute_held_share(exec->store);
+    bool shows_release = accepts_release_field(exec->session);
+
     const struct session *session = TAILQ_FIRST(&exec->store->all_sessions);
     for (; session && left > 0; session = TAILQ_NEXT(session, all)) {
         const struct resumable_session *resumable = session->resumable;
         if (session->id <= since || (resumable && resumable->expired))
             continue;
         left--;
+
         fields_row(&fields);
         fields_number(&fields, "session", session->id);
         fields_text(&fields, "client", "%s", session->client);
@@ -660,6 +727,7 @@ int exec_CLIENTS(struct exec *exec)
         fields_number(&fields, "held", session->held.count);
         fields_text(&fields, "user", "%s", session->user ? session->user->name : "");
         fields_number(&fields, "requests", session->requests);
+
         const struct lease_client *client = &session->lease_client;
         fields_number(&fields, "blocking",
                       client->wait_queue.count ? client->wait_queue.count : client->advisory_queue.count);
@@ -670,6 +738,9 @@ int exec_CLIENTS(struct exec *exec)
         fields_number(&fields, "held_bytes", measure_held(exec, session, held_share));
         fields_text(&fields, "credentials", "%s",
                     compare_credentials(&session->credentials, &exec->session->credentials));
+
+        if (shows_release)
+            fields_text(&fields, "release", "%s", session->release);
         for (const struct store_info_source *source = exec->store->info_sources; source; source = source->next)
             if (source->describe_session)
                 source->describe_session(session, &fields);
@@ -686,6 +757,7 @@ static int disconnect_session(struct exec *exec, const struct session *session)
     return 0;
 }
 
+/* Ends a session as if its client had sent `bye` and disconnected. The option `hold` only disconnects it. */
 int exec_KILL(struct exec *exec)
 {
     struct store *store = exec->store;
@@ -695,13 +767,18 @@ int exec_KILL(struct exec *exec)
     if (!session || (session->resumable && session->resumable->expired))
         return kv_reply_fail(exec->reply, -ENOENT, "kill: there is no session %llu; `kv clients` shows them",
                              (unsigned long long)exec->request->ticket);
+
     if (exec->request->options & KV_OPT_HOLD)
         return disconnect_session(exec, session);
+
     if (session->resumable)
         session->resumable->is_closing = true;
     if (!session->connection && !session->resumable)
         return kv_reply_fail(exec->reply, -EPERM,
                              "kill: that session is the mount that runs this store; unmount it instead");
+
+    /* The server closes the connection, which ends the session (store_session_disconnect). A disconnected session
+     * must be removed here. */
     exec->outcome->killed = session->connection;
     if (!session->connection)
         remove_session(store, session->resumable);

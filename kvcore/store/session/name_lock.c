@@ -22,8 +22,7 @@ static void build_key(const struct lookup_result *lookup, struct key_builder *re
     (void)key_builder_init_at(ret_path, lookup->dir); /* cannot fail: a key has led to the directory */
     key_builder_push(ret_path, lookup->name);
     while (key_next(&rest, &name))
-        if (name.len && !bytes_equal(name, bytes_of("."))) /* the target of a symlink may have these */
-            key_builder_push(ret_path, name);
+        key_builder_push(ret_path, name);
 }
 
 int name_lock_find(struct exec *exec, uint64_t *ret_id, uint64_t *ret_offset)

@@ -24,26 +24,38 @@ static void renumber(struct store *store, struct session_list *early)
         session->id = ++store->next_session;
 }
 
+/* Registers a session from the log as a disconnected one, and makes writes wait for the leases that it may have. */
 static void await_reclaim(struct store *store, struct resumable_session *resumable)
 {
     struct session *session = &resumable->session;
+
+    /* The earlier primary may have granted longer leases than this node does. A shorter cache lease ends the wait
+     * sooner, because the client obeys it at every node. */
     int64_t lease_ms = resumable->lease_ms > store_lease_ms(store) ? resumable->lease_ms : store_lease_ms(store);
     if (resumable->cache_lease_ms && resumable->cache_lease_ms < lease_ms)
         lease_ms = resumable->cache_lease_ms;
+
     session->resumable = resumable;
     session->authenticated = true;
     session->started_ms = session->last_recv_ms = clock_mono_ms(store->options.clock);
     TAILQ_INSERT_TAIL(&store->all_sessions, session, all);
     store->session_count++;
+
     /* The inherited scopes are committed with the first record of this node's epoch. */
     resumable->scope_index = resumable->lease_scope.bounded || resumable->lock_scope.bounded ? store->state.index : 0;
+
+    /* The log identifies sessions by id, so a new session must not get this one. */
     store->next_session = session->id > store->next_session ? session->id : store->next_session;
+
     if (resumable->watches_closes)
         close_watchers_inherit(store, session);
-    if (resumable->awaiting_reclaim && resumable->lease_ms)
-        open_inodes_await(store, session);
+
+    if (!resumable->awaiting_reclaim || !resumable->lease_ms)
+        return; /* the session has expired or had no leases, so its client caches nothing */
+
+    open_inodes_await(store, session);
     /* If memory runs out here, writes do not wait for the client's kernel. */
-    if (store->coherence && resumable->awaiting_reclaim && resumable->lease_ms)
+    if (store->coherence)
         (void)coherence_await_reclaim(store->coherence, &session->lease_client, &resumable->lease_scope, lease_ms);
 }
 

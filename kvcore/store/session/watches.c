@@ -98,16 +98,26 @@ static bool filter_event(const struct watch_query *query, const struct history_e
 {
     const struct user *user = query->session->non_admin;
     *ret_visible = *event;
-    if ((event->kind == HISTORY_CLOSE && !query->is_long) || !is_reported_here(query, event))
+
+    if (event->kind == HISTORY_CLOSE && !query->is_long)
+        return false;
+    if (!is_reported_here(query, event))
         return false;
     if (!user)
         return is_watched(query, event);
+
+    /* An event with one name, or with two that are equally visible, is shown whole or not at all. */
     bool has_key = is_visible(user, event->key, event->dir);
     bool has_to = event->to.len && is_visible(user, event->to, event->dir);
     if (!event->to.len || has_key == has_to)
         return has_key && is_watched(query, event);
+
+    /* Match only the visible name, or the match would reveal the hidden one. Match it while the event is still a
+     * rename, which also affects the keys below a directory. */
     ret_visible->key = ret_visible->to = has_key ? event->key : event->to;
     bool watched = is_watched(query, ret_visible);
+
+    /* After an exchange, the visible name exists whichever of the two it is. */
     ret_visible->kind = has_to || event->kind == HISTORY_EXCHANGE ? HISTORY_CREATE : HISTORY_REMOVE;
     ret_visible->to = (struct bytes){0};
     ret_visible->moved = true;
@@ -211,10 +221,13 @@ static int gather(struct watches *watches, const struct watch_query *query, stru
     struct history_event event, visible;
     size_t count = 0, bytes = 0, seen = 0;
     uint64_t index = query->since;
+
     int rc = history_find(history, query->since, &cursor);
     if (rc < 0)
         return rc;
+
     while (history_next(history, &cursor, &event) > 0) {
+        /* A watcher continues from an index, so a page can end only between two indexes. */
         bool is_full = count >= query->limit || bytes >= WATCH_PAGE_BYTES || seen >= SCAN_MAX;
         if (event.index != index && (is_full || ends_at(query, &event))) {
             *ret_index = index;
@@ -222,6 +235,7 @@ static int gather(struct watches *watches, const struct watch_query *query, stru
         }
         index = event.index;
         seen++;
+
         bool is_marker = event.kind == HISTORY_MARKER;
         if (is_marker ? !query->wants_markers : !filter_event(query, &event, &visible))
             continue;
@@ -230,11 +244,15 @@ static int gather(struct watches *watches, const struct watch_query *query, stru
             rc = add_long_fields(rows, &visible);
         if (rc < 0)
             return rc;
+
+        /* The events of one index cannot be split. If they exceed a message, they count as discarded. */
         count++;
         if (count + 2 * rows->len / sizeof(struct kv_field) > REPLY_ITEMS_MAX) /* possible only with `long` */
             return -ERANGE;
         bytes += is_marker ? event.key.len + event.to.len : visible.key.len + visible.to.len;
     }
+
+    /* The later writes had no events, so the watcher may skip them. */
     *ret_index = history->index;
     return 0;
 }
@@ -636,6 +654,7 @@ int exec_WATCH(struct exec *exec)
     const struct kv_request *request = exec->request;
     struct watches *watches = exec->store->watches;
     struct bytes prefixes[WATCH_PREFIXES_MAX] = {{"", 0}};
+
     if (!watches || !watches->store->state.history.max)
         return kv_reply_fail(exec->reply, -ENOTSUP,
                              "watch: this node keeps no history of changes; enable it with the setting watch-history");
@@ -645,6 +664,7 @@ int exec_WATCH(struct exec *exec)
     int rc = check_prefixes(exec, prefixes);
     if (rc < 0)
         return rc;
+
     struct watch_query query = {.session = exec->session,
                                 .since = request->options & KV_OPT_SINCE ? request->offset
                                                                          : watches->store->state.history.index,
@@ -654,24 +674,32 @@ int exec_WATCH(struct exec *exec)
                                 .count = request->inode_count ? request->inode_count : 1,
                                 .prefixes = prefixes};
     query.limit = query.limit < LISTING_MAX ? query.limit : LISTING_MAX;
+
     rc = check_perms(&query, exec->reply);
     if (rc == 0 && query.is_long)
         rc = close_watchers_add(exec, prefixes, query.count);
     if (rc < 0)
         return rc;
+
+    /* Indexes may be reused after a restart, so an index is valid only in the history that it came from. */
     uint64_t named = public_id(request->if_version);
     if (request->options & KV_OPT_HISTORY && !is_known_id(watches, named))
         return kv_reply_fail(exec->reply, -ERANGE,
                              "watch: the store has started a new history, in which index %llu is not valid; read the "
                              "keys again and watch from there",
                              (unsigned long long)query.since);
+
     rc = find_since(exec, &query);
     if (rc < 0 || defer_if_bulk(exec, &query))
         return rc;
+
+    /* Only a request with `since` waits for events. One without it asks for the index from which to start. */
     rc = build_reply(watches, &query, exec->reply, &exec->read_version);
     if (rc == 1 && request->options & KV_OPT_SINCE)
         return wait_for_events(exec, &query);
-    /* Without `since`, the reply reports no write. */
+
+    /* A watcher that reads the reported keys through a mount must not find the old data in its cache. Without
+     * `since`, the reply reports no write. */
     if (rc >= 0 && request->options & KV_OPT_SINCE && exec->store->coherence)
         coherence_await_visible(exec->store->coherence);
     return rc < 0 ? rc : 0;

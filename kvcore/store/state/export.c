@@ -161,19 +161,25 @@ static bool prepare_name(struct exporter *exporter, uint64_t dir_id, struct byte
 
 void export_before(struct exporter *exporter, const struct effect *effect)
 {
-    bool is_at_target = false, has_name = effect->kind == EFFECT_UNLINK || effect->kind == EFFECT_RMDIR ||
-                                          effect->kind == EFFECT_DETACH || effect->kind == EFFECT_RENAME ||
-                                          effect->kind == EFFECT_LINK ||
-                                          (effect->kind == EFFECT_CREATE && !(effect->flags & EFFECT_HOLD));
+    bool has_name = effect->kind == EFFECT_UNLINK || effect->kind == EFFECT_RMDIR || effect->kind == EFFECT_DETACH ||
+                    effect->kind == EFFECT_RENAME || effect->kind == EFFECT_LINK ||
+                    (effect->kind == EFFECT_CREATE && !(effect->flags & EFFECT_HOLD));
     exporter->from_inside = exporter->to_inside = exporter->replaces = false;
+
     /* With EFFECT_MIGRATING, the inode is part of a cross-shard rename and is not in the stream. */
     if (exporter->failure[0] || !has_name || effect->flags & EFFECT_MIGRATING)
         return;
+
+    /* The effect applies at the target only if the inodes behind its names are there in their present state. So send
+     * them now, and record for export_after what the names referred to. */
+    bool is_at_target = false;
     exporter->from_inside = prepare_name(exporter, effect->dir, effect->name, &is_at_target);
     if (effect->kind == EFFECT_RENAME)
         exporter->to_inside = prepare_name(exporter, effect->to_dir, effect->to_name, &exporter->replaces);
     else
         exporter->replaces = is_at_target;
+
+    /* A link also involves an inode that it names only by id. */
     const struct inode *linked = effect->kind == EFFECT_LINK ? find_inode(exporter, effect->id) : NULL;
     if (linked && has_slot(exporter, tree_inode_slot(exporter->state->tree, linked)))
         ensure_sent(exporter, linked);
@@ -304,10 +310,12 @@ void export_after(struct exporter *exporter, const struct effect *effect)
 {
     if (exporter->failure[0] || effect->flags & EFFECT_MIGRATING)
         return;
+
     switch (effect->kind) {
     case EFFECT_RENAME:
         forward_rename(exporter, effect);
         return;
+
     case EFFECT_CREATE:
     case EFFECT_LINK:
     case EFFECT_UNLINK:
@@ -319,10 +327,16 @@ void export_after(struct exporter *exporter, const struct effect *effect)
                  has_slot(exporter, tree_inode_slot(exporter->state->tree, effect->ret_inode)))
             put_stamp(exporter, effect->ret_other); /* the inode has lost a name in an expired directory */
         return;
+
+    /* Unlinked inodes stay at the source, and the other two effects concern only this shard. */
     case EFFECT_RELEASE:
     case EFFECT_ALIGN:
     case EFFECT_SLOT_OWNERSHIP:
+    case EFFECT_UPLOADED:
+    case EFFECT_DOWNLOADED:
         return;
+
+    /* The other effects modify one inode. If it has not been sent yet, the walk will send its new state. */
     default:
         if (radix_find(&exporter->sent, effect->id) && is_inside(exporter, effect->ret_inode))
             forward_inode_write(exporter, effect);

@@ -103,6 +103,8 @@ struct split_key {
     uint64_t dir_id; /* 0 if unknown */
 };
 
+/* Returns the flags of a file's event. IS_CLOSED tells a watcher that the file is complete, and that no `close`
+ * follows. */
 static unsigned file_flags(const struct effect *effect)
 {
     switch (effect->kind) {
@@ -112,8 +114,11 @@ static unsigned file_flags(const struct effect *effect)
         return S_ISREG(effect->mode) && (effect->value.len || effect->flags & EFFECT_CLOSED) ? IS_CLOSED : 0;
     case EFFECT_WRITE:
         return effect->flags & EFFECT_CLOSED ? IS_CLOSED : 0;
+
+    /* A file that was written under a temporary name in this record replaces its target whole. */
     case EFFECT_RENAME:
         return effect->flags & EFFECT_TEMPORARY ? IS_CLOSED : 0;
+
     default:
         return effect->flags & EFFECT_MOVED ? IS_MOVED : 0;
     }
@@ -124,18 +129,23 @@ static void append_event(struct history *history, const struct effect *effect, e
 {
     const struct inode *inode = effect->ret_inode;
     size_t key_len = key->dir.len + key->name.len, bytes = event_bytes(key_len, to.len);
+
     struct history_block *block = history->last;
     if (!block || block->len + bytes > sizeof block->bytes)
         block = add_block(history);
     if (!block) {
+        /* Without memory the event is lost. Raising the floor gives its watchers -ERANGE instead of a silent gap. */
         history->floor = effect->version;
         return;
     }
-    char *at = block->bytes + block->len;
-    enum history_side side = !history->other_key_len || kind != HISTORY_RENAME ? HISTORY_LOCAL
-                             : effect->kind == EFFECT_RMDIR                    ? HISTORY_SOURCE
-                                                                               : HISTORY_TARGET;
+
+    /* A directory's cross-shard rename is a removal at the source, and a rename from a temporary name at the target. */
+    enum history_side side = HISTORY_LOCAL;
+    if (history->other_key_len && kind == HISTORY_RENAME)
+        side = effect->kind == EFFECT_RMDIR ? HISTORY_SOURCE : HISTORY_TARGET;
+
     /* Write the header in place. A temporary would be read back immediately, which stalls on all earlier stores. */
+    char *at = block->bytes + block->len;
     *(struct event_header *)(void *)at = (struct event_header){
         .index = effect->version,
         .time_ns = effect->time_ns,
@@ -147,6 +157,7 @@ static void append_event(struct history *history, const struct effect *effect, e
         .kind = (uint8_t)kind,
         .flags = (uint8_t)((dir ? IS_DIR : file_flags(effect)) | side << SIDE_SHIFT),
     };
+
     at += sizeof(struct event_header);
     if (key->dir.len)
         memcpy(at, key->dir.data, key->dir.len);
@@ -155,8 +166,10 @@ static void append_event(struct history *history, const struct effect *effect, e
     if (to.len)
         memcpy(mempcpy(at + key_len, to.data, to.len), &effect->to_dir, sizeof effect->to_dir);
     block->len += bytes;
+
     /* the event after the next is written here, and this memory is not cached */
     __builtin_prefetch(at + 2 * bytes, 1);
+
     block->last_index = effect->version;
     history->events++;
     history->events_of_index++;
@@ -240,31 +253,39 @@ void history_record(struct history *history, const struct tree *tree, const stru
         history->last_id = 0; /* a directory may migrate back under another key */
     if (!history->max || effect->flags & EFFECT_MIGRATING)
         return;
+
+    /* Watchers never see a temporary name. To them, its rename is a change of the target. */
     if (effect->flags & EFFECT_TEMPORARY) {
         if (effect->kind == EFFECT_RENAME)
             record_inode(history, tree, effect, HISTORY_CHANGE);
         return;
     }
+
+    /* `last_id` suppresses further events of one inode (is_already_recorded). A removal or rename resets it, because
+     * a later write must be reported under the names that the inode has then. */
     switch (effect->kind) {
     case EFFECT_CREATE:
         if (effect->flags & EFFECT_HOLD)
-            return;
-        /* fall through */
+            return; /* an unlinked file has no key */
+        [[fallthrough]];
     case EFFECT_LINK:
         record_name(history, tree, effect, HISTORY_CREATE, effect->kind == EFFECT_CREATE && S_ISDIR(effect->mode));
         history->last_id = effect->id;
         history->last_kind = HISTORY_CREATE;
         return;
+
     case EFFECT_UNLINK:
     case EFFECT_RMDIR:
     case EFFECT_DETACH:
         record_name(history, tree, effect, removal_kind(effect), effect->kind != EFFECT_UNLINK);
         history->last_id = 0;
         return;
+
     case EFFECT_RENAME:
         record_rename(history, tree, effect);
         history->last_id = 0;
         return;
+
     case EFFECT_SET:
     case EFFECT_WRITE:
     case EFFECT_TRUNCATE:
@@ -272,19 +293,24 @@ void history_record(struct history *history, const struct tree *tree, const stru
     case EFFECT_COPY:
         record_inode(history, tree, effect, HISTORY_CHANGE);
         return;
+
     case EFFECT_ATTR:
     case EFFECT_SET_XATTR:
     case EFFECT_REMOVE_XATTR:
     case EFFECT_EXPIRE:
+        /* A quiet effect is no change that a watcher could see, but it may carry a mount's `close`. */
         if (!(effect->flags & EFFECT_QUIET))
             record_inode(history, tree, effect, HISTORY_ATTR);
         else if (effect->flags & EFFECT_CLOSED)
             record_inode(history, tree, effect, HISTORY_CLOSE);
         return;
+
     case EFFECT_RELEASE:
     case EFFECT_RESTORE_TIMES:
     case EFFECT_ALIGN:
     case EFFECT_SLOT_OWNERSHIP:
+    case EFFECT_UPLOADED:
+    case EFFECT_DOWNLOADED:
         return;
     }
 }

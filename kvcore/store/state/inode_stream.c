@@ -71,6 +71,7 @@ int inode_stream_put_inode(struct buf *out, const struct inode *inode, const str
     struct effect create = quiet_effect(EFFECT_CREATE, inode), more = quiet_effect(EFFECT_TRUNCATE, inode);
     bool has_value = inode_is_file(inode) || S_ISLNK(inode->mode);
     bool is_long = has_value && !has_short_value(inode, &create.value);
+
     create.flags |= name ? 0 : EFFECT_HOLD;
     create.dir = name ? name->dir->id : ROOT_ID;
     create.name = name ? dentry_name(name) : (struct bytes){0};
@@ -81,16 +82,22 @@ int inode_stream_put_inode(struct buf *out, const struct inode *inode, const str
     create.uid = inode_owner(inode).uid;
     create.gid = inode_owner(inode).gid;
     create.rdev = has_value || inode_is_dir(inode) ? 0 : inode_ext(inode)->rdev;
-    more.offset = inode_size(inode);
     int rc = inode_stream_put(out, &create);
+
+    /* The data follows later and omits the holes, so the size needs an effect of its own. */
+    more.offset = inode_size(inode);
     if (rc == 0 && is_long)
         rc = inode_stream_put(out, &more);
     if (rc == 0)
         rc = put_xattrs(out, inode);
+
+    /* EFFECT_EXPIRE fails for an unlinked inode. A cross-shard rename sends that expiry time in its message. */
     more.kind = EFFECT_EXPIRE;
     more.expires_ns = inode_expires_ns(inode);
     if (rc == 0 && name && more.expires_ns != INT64_MAX)
         rc = inode_stream_put(out, &more);
+
+    /* EFFECT_CREATE sets all times to the birth time, which saves this effect for a file that has never changed. */
     bool has_other_times = inode->mtime_ns != create.time_ns || inode->flags & (INODE_EXT | INODE_CTIME | INODE_ATIME);
     if (rc == 0 && (has_other_times || inode_is_dir(inode)))
         rc = inode_stream_put_stamp(out, inode);

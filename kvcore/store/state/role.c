@@ -81,41 +81,54 @@ enum role_action role_decide(const struct role *role, const struct role_request 
     const struct kv_op_info *info = kv_op_info(request->op);
     const char *suspension = suspension_of(role, request->in_cluster);
     bool needs_data = !(info->flags & KV_OP_L);
+
+    /* The first rule that applies decides. A replica's come first, so that a client goes to the primary instead of
+     * waiting here. Only an authenticated client may learn where that is. */
     if (role->is_replica && request->is_authenticated && (needs_data || request->op == KV_OP_HELLO)) {
         enum role_action action = decide_as_replica(role, request, reply);
         if (action != ROLE_ACTION_SERVE)
             return action;
     }
-    if (suspension && request->in_cluster && request->is_authenticated &&
-        (needs_data || request->is_resumable || request->op == KV_OP_SLOT_MAP)) {
+
+    /* In a cluster, a suspension ends once the sentinels monitor the new store, so the client only has to wait. */
+    bool needs_store = needs_data || request->is_resumable || request->op == KV_OP_SLOT_MAP;
+    if (suspension && request->in_cluster && request->is_authenticated && needs_store) {
         kv_reply_fail(reply, KV_LOADING, "%s: %s", info->name, suspension);
         return ROLE_ACTION_WAIT;
     }
+
     /* The session's record would count as data, and prevent the node from rejoining its shard. */
     if (suspension && request->is_resumable) {
         kv_reply_fail(reply, KV_BUSY, "%s: %s", info->name, suspension);
         return ROLE_ACTION_WAIT;
     }
+
     if (needs_data && role->is_loading) {
         kv_reply_fail(reply, KV_LOADING, "%s: the node is loading its data, %u %% done; try again soon", info->name,
                       role->loaded_percent);
         return ROLE_ACTION_WAIT;
     }
-    if (role->hides_map && request->is_authenticated &&
-        (needs_data || request->op == KV_OP_SLOT_MAP || request->op == KV_OP_SLOT_LIST)) {
+
+    /* The node may be a clone, whose slot map would lead clients to the original. */
+    bool reads_map = request->op == KV_OP_SLOT_MAP || request->op == KV_OP_SLOT_LIST;
+    if (role->hides_map && request->is_authenticated && (needs_data || reads_map)) {
         kv_reply_fail(reply, KV_LOADING, "%s: this node is still verifying its identity; try again soon", info->name);
         return ROLE_ACTION_WAIT;
     }
+
     if (needs_data && role->has_uncommitted) {
         kv_reply_fail(reply, KV_LOADING,
                       "%s: this replica does not know yet which of its writes are committed; try again soon",
                       info->name);
         return ROLE_ACTION_WAIT;
     }
+
+    /* `join` is exempt, because the slot map that it brings overrides the suspension. */
     if (needs_data && suspension && request->is_authenticated && request->op != KV_OP_JOIN) {
         kv_reply_fail(reply, -EBUSY, "%s: %s", info->name, suspension);
         return ROLE_ACTION_REJECT;
     }
+
     return ROLE_ACTION_SERVE;
 }
 

@@ -102,6 +102,7 @@ struct session {
     uint64_t disk_wait;                  /* store.disk_wait when a request was last parked for the disk */
     int64_t busy_until_ms;               /* see busy_file.h; the server sets it to 0 for each new request */
     bool may_yield;                      /* the current request may end with store_outcome.yields */
+    bool may_park;                       /* the server keeps the order of requests that wait for the bucket */
     bool lacks_read_budget; /* with may_yield: the current request yields instead of sending a large reply */
     /* an earlier slice of the current request caused recalls, for which the reply must wait */
     bool has_pending_recalls;
@@ -112,8 +113,10 @@ struct session {
     bool supports_spread;                   /* the client has sent `supports "spread"` */
     bool supports_logged;                   /* likewise for "logged" */
     bool supports_closes;                   /* likewise for "closes" */
+    bool supports_streams;                  /* likewise for "streams", until the server has sent `stream` */
     struct buf watched_keys;                /* the keys that the session has registered (close_watchers.h) */
     uint32_t restarts;                      /* from `supports "restarts=N"` */
+    char release[24];                       /* from `supports "release=RELEASE"`; otherwise "" */
     uint64_t requests;                      /* requests executed by this node */
     int64_t started_ms, last_recv_ms;
     struct open_report open_report;

@@ -200,39 +200,49 @@ static void leave_cluster(struct slot_ownership *ownership)
     ownership->generation = generation;
 }
 
+/* Replaces the slot map, and all that is derived from it. Changes nothing on failure. */
 static int apply_map(struct slot_ownership *ownership, struct decode *decode)
 {
     uint32_t number = (uint32_t)decode_varint_to(decode, SHARD_NUMBER_MAX);
     uint64_t version = decode_varint(decode);
     struct bytes bytes = decode_bytes(decode);
-    struct slot_map *map;
-    struct slot_set owned;
     if (decode->bad)
         return -EBADMSG;
     if (bytes.len == 0) {
         leave_cluster(ownership);
         return 0;
     }
+
+    struct slot_map *map;
     int rc = slot_map_decode(bytes, &map);
     if (rc < 0)
         return rc == -ENOMEM ? rc : -EBADMSG;
+
+    struct slot_set owned;
     const struct map_migration *migration = slot_map_migration_of(map, number);
     slot_map_slots_of(map, number, &owned);
+
+    /* `since` advances only if this shard's own slots change, so that clients with an older map can still list and
+     * watch here after a migration between other shards. */
     if (number != ownership->number) {
         ownership->join_version = version;
         ownership->since = 0;
     }
     if (memcmp(&owned, &ownership->owned, sizeof owned) != 0)
         ownership->since = map->version;
-    if (!migration || !ownership->migration || migration->number != ownership->migration->number)
+
+    /* The stage belongs to one migration, and survives the maps that appear while that is in progress. */
+    bool is_same_migration = migration && ownership->migration && migration->number == ownership->migration->number;
+    if (!is_same_migration)
         ownership->stage = STAGE_NONE;
     ownership->spread_changes += ownership->map && !spread_table_equal(&ownership->map->spreads, &map->spreads);
+
     slot_map_free(ownership->map);
     ownership->map = map;
     ownership->number = number;
     ownership->migration = migration;
     ownership->owned = owned;
-    ownership->pin_count = 0;
+    ownership->pin_count = 0; /* a pin lasts only until the next map */
     ownership->root_part = part_of(ownership, &spread_root);
     for (uint32_t i = 0; i < map->spreads.count; i++)
         ownership->parts[i] = part_of(ownership, &map->spreads.dirs[i]);
@@ -327,11 +337,18 @@ static int apply_commit(struct slot_ownership *ownership, struct decode *decode)
     if (decode->bad)
         return -EBADMSG;
     commit.error = error.len ? error_from_name(error.data, error.len) : 0;
+
+    /* Make space for the decision and the low-water entry first, so that a failure changes nothing. */
     struct commit_record *commits = realloc(ownership->commits, (ownership->commit_count + 2) * sizeof *commits);
     if (!commits)
         return -ENOMEM;
     ownership->commits = commits;
+
+    /* The first decision on an intent is final, and a number below the low-water mark has been decided. */
     bool is_new = commit.number && !slot_ownership_commit(ownership, commit.from, commit.number);
+
+    /* Each source has one low-water entry, which never decreases. The source has ended all intents below it, so
+     * their decisions can go. */
     size_t kept = 0;
     for (size_t i = 0; i < ownership->commit_count; i++) {
         if (commits[i].from == low_water.from && commits[i].is_low_water)
@@ -343,9 +360,12 @@ static int apply_commit(struct slot_ownership *ownership, struct decode *decode)
         commits[kept++] = commit;
     commits[kept++] = low_water;
     ownership->commit_count = kept;
+
+    /* The decision ends the transfer of a large file, whether it was accepted or not. */
     struct incoming_file *incoming = slot_ownership_incoming(ownership, commit.from, commit.number);
     if (incoming)
         *incoming = ownership->incomings[--ownership->incoming_count];
+
     ownership->renames_received += is_new && !commit.error;
     ownership->version_offset = MAX(ownership->version_offset, version_offset);
     return 0;
@@ -394,19 +414,24 @@ int slot_ownership_apply(struct slot_ownership *ownership, struct bytes record)
 
 /* --- snapshots: stored as session 0, whose event holds the records that rebuild the state --- */
 
+/* Appends the records that rebuild the state when they are applied in this order. */
 static int put_all(const struct slot_ownership *ownership, struct buf *out)
 {
+    /* The map comes first: applying it resets the stage and the pins, and an intent is invalid without it. */
     struct buf map = {0};
     int rc = ownership->map ? slot_map_encode(&map, ownership->map) : 0;
     if (rc == 0)
         rc = slot_ownership_put_map(out, ownership->number, ownership->join_version, buf_bytes(&map));
     buf_close(&map);
+
     if (rc == 0)
         rc = slot_ownership_put_stage(out, ownership->stage, ownership->version_offset);
     for (uint32_t i = 0; rc == 0 && i < ownership->pin_count; i++)
         rc = slot_ownership_put_pin(out, ownership->pins[i]);
     for (uint32_t i = 0; rc == 0 && i < ownership->intent_count; i++)
         rc = slot_ownership_put_intent(out, &ownership->intents[i]);
+
+    /* A low-water entry is stored as a commit record with the number 0 (apply_commit). */
     for (size_t i = 0; rc == 0 && i < ownership->commit_count; i++) {
         const struct commit_record *commit = &ownership->commits[i], none = {.from = commit->from};
         rc = slot_ownership_put_commit(out, commit->is_low_water ? &none : commit,
@@ -414,6 +439,8 @@ static int put_all(const struct slot_ownership *ownership, struct buf *out)
     }
     for (size_t i = 0; rc == 0 && i < ownership->incoming_count; i++)
         rc = slot_ownership_put_incoming(out, &ownership->incomings[i]);
+
+    /* The counters come last, because applying the map and the commit records changes them. */
     return rc < 0 ? rc : PEER_CODEC_PUT(out, OWNERSHIP_COUNTERS, ownership->since, ownership->renames_received);
 }
 

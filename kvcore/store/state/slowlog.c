@@ -12,6 +12,7 @@ static const struct {
     [PHASE_REPLICA] = {"replica", "replica_us"},
     [PHASE_RECALL] = {"recall", "recall_us"},
     [PHASE_MIGRATION] = {"migration", "migration_us"},
+    [PHASE_BUCKET] = {"bucket", "bucket_us"},
 };
 
 static struct slowlog_entry *entry_of(const struct slowlog *slowlog, uint64_t id)

@@ -79,20 +79,25 @@ static void touch(struct traverse_dirs *table, uint64_t dir, struct bytes name, 
 
 void traverse_dirs_apply(struct traverse_dirs *table, const struct effect *effect)
 {
+    /* The stamps of a removed or replaced directory go with it. After an exchange, `ret_other` still exists. */
     bool removes = effect->kind == EFFECT_RMDIR || effect->kind == EFFECT_DETACH ||
                    (effect->kind == EFFECT_RENAME && !(effect->flags & EFFECT_EXCHANGE));
     if (removes && effect->ret_other)
         drop_dir(table, effect->ret_other);
+
     /* A spread directory is gaining names whose changes another shard has recorded. With its old stamp, a kernel could
      * keep a listing from before those changes. */
     if (effect->kind == EFFECT_RESTORE_TIMES && effect->flags & EFFECT_MIGRATING)
         drop_dir(table, effect->id);
+
+    /* A migrating inode is not visible here, and a quiet effect keeps the times and versions that a stamp replaces. */
     if (effect->flags & (EFFECT_MIGRATING | EFFECT_QUIET))
         return;
+
     switch (effect->kind) {
     case EFFECT_RENAME:
         touch(table, effect->to_dir, effect->to_name, effect);
-        /* fall through */
+        [[fallthrough]];
     case EFFECT_CREATE:
     case EFFECT_LINK:
     case EFFECT_UNLINK:

@@ -173,23 +173,30 @@ static int create_tmpfile(struct tree *tree, struct effect *effect)
 static int apply_create(struct tree *tree, struct effect *effect)
 {
     CHECK(!S_ISLNK(effect->mode) || (effect->value.len > 0 && effect->value.len <= SYMLINK_BYTES_MAX));
+
+    /* An imported inode may have an old id, by which a running snapshot cannot tell that it is new. */
     if (effect->flags & EFFECT_MIGRATING && tree->cow_hook && !tree_find(tree, effect->id))
         for (struct cow_hook *hook = tree->cow_hook; hook; hook = hook->next)
             hook->before_import(hook, effect->id);
+
     if (effect->flags & EFFECT_HOLD)
         return create_tmpfile(tree, effect);
+
+    /* The caller may have looked up a directory that is unlinked. find_dir then rejects it. */
     struct inode *dir = effect->cached_dir;
     int rc = dir && inode_nlink(dir) ? 0 : find_dir(tree, effect->dir, &dir);
     if (rc < 0)
         return rc;
     if (dir_find(inode_dir(dir), effect->name))
         return -EEXIST;
-    if (S_ISDIR(effect->mode) && inode_nlink(dir) >= LINKS_MAX)
+    if (S_ISDIR(effect->mode) && inode_nlink(dir) >= LINKS_MAX) /* a subdirectory counts as a link of its parent */
         return -EMLINK;
+
     cow_hook_notify(tree, dir);
     rc = create_inode(tree, effect, dir);
     if (rc < 0)
         return rc;
+
     touch(tree, dir, effect);
     effect->ret_dir = dir;
     return 0;
@@ -285,16 +292,23 @@ static int check_rename(const struct rename_args *args, uint32_t flags)
 {
     const struct inode *source = dentry_inode(args->source);
     const struct inode *target = args->target ? dentry_inode(args->target) : NULL;
+
+    /* As on Linux, the flags are checked first, so NOREPLACE fails even for two names of one inode. */
     if (flags & EFFECT_EXCHANGE && !target)
         return -ENOENT;
     if (flags & EFFECT_NOREPLACE && target)
         return -EEXIST;
     if (source == target)
         return 1;
+
+    /* A directory that moved into its own subtree would be unreachable from the root. An exchange moves the target too,
+     * but replaces nothing, so the rules below do not apply to it. */
     if (inode_is_dir(source) && inode_is_within(args->to_dir, source))
         return -EINVAL;
     if (flags & EFFECT_EXCHANGE)
         return inode_is_dir(target) && inode_is_within(args->from_dir, target) ? -EINVAL : 0;
+
+    /* A directory replaces only an empty directory, and any other inode replaces only a non-directory. */
     if (!target)
         return 0;
     if (inode_is_dir(target) != inode_is_dir(source))
@@ -359,45 +373,28 @@ static int apply_rename(struct tree *tree, struct effect *effect)
     return 0;
 }
 
-static int copy_from_source(struct tree *tree, struct inode **inode, const struct effect *effect)
-{
-    const struct inode *source = tree_find(tree, effect->source);
-    int rc = check_file(source);
-    return rc < 0 ? rc : value_copy(tree, inode, effect->offset, source, effect->source_offset, effect->length);
-}
-
-static int change_value(struct tree *tree, struct inode **inode, const struct effect *effect)
-{
-    switch (effect->kind) {
-    case EFFECT_SET:
-        return value_set(tree, inode, effect->value);
-    case EFFECT_WRITE:
-        return value_write(tree, inode, effect->offset, effect->value);
-    case EFFECT_TRUNCATE:
-        return value_truncate(tree, inode, effect->offset);
-    case EFFECT_PUNCH:
-        return value_punch(tree, inode, effect->offset, effect->length, effect->flags & EFFECT_EXTEND);
-    default: /* EFFECT_COPY */
-        return copy_from_source(tree, inode, effect);
-    }
-}
-
 static int apply_value(struct tree *tree, struct effect *effect)
 {
     struct inode *inode = find_inode(tree, effect);
     int rc = check_file(inode);
     if (rc < 0)
         return rc;
+    if (effect->kind == EFFECT_COPY && (rc = check_file(tree_find(tree, effect->source))) < 0)
+        return rc;
+
     cow_hook_notify(tree, inode);
     uint64_t before = file_counts_value_bytes(inode);
-    rc = change_value(tree, &inode, effect);
+    rc = value_apply(tree, &inode, effect);
     if (file_counts_value_bytes(inode) != before) /* even a failed change may have allocated chunks */
         file_counts_resize(tree, inode, file_counts_value_bytes(inode) - before);
     if (rc < 0)
         return rc;
+
+    effect->ret_inode = inode;
+    if (effect->kind == EFFECT_UPLOADED || effect->kind == EFFECT_DOWNLOADED)
+        return 0; /* clients see no change, so their leases stay valid */
     touch(tree, inode, effect);
     reset_data_version(inode);
-    effect->ret_inode = inode;
     return 0;
 }
 
@@ -406,6 +403,7 @@ static int apply_attr(struct tree *tree, struct effect *effect)
     struct inode *inode = find_inode(tree, effect);
     if (!inode)
         return -ENOENT;
+
     cow_hook_notify(tree, inode);
     struct inode_attrs attrs = inode_attrs(inode);
     if (effect->mask & EFFECT_UID)
@@ -416,13 +414,18 @@ static int apply_attr(struct tree *tree, struct effect *effect)
         attrs.atime_ns = effect->atime_ns;
     if (!preserves_times(tree, effect, inode))
         attrs.ctime_ns = effect->time_ns;
+
+    /* Adding fields can fail, and a failed effect must change nothing. The mode is therefore set afterwards. */
     int rc = set_attrs(tree, &inode, &attrs, effect->mask & EFFECT_MTIME ? effect->mtime_ns : inode->mtime_ns);
     if (rc < 0)
         return rc;
     if (effect->mask & EFFECT_MODE)
         inode->mode = (uint16_t)((inode->mode & S_IFMT) | (effect->mode & 07777));
+
+    /* Entries without an owner of their own use their directory's default, so it changes only while there are none. */
     if (inode_is_dir(inode) && dir_count(inode_dir(inode)) == 0)
         inode_dir_part(inode)->owner = attrs.owner;
+
     touch_attr(tree, inode, effect);
     effect->ret_inode = inode;
     return 0;
@@ -433,17 +436,25 @@ static int apply_xattr(struct tree *tree, struct effect *effect)
     struct inode *inode = find_inode(tree, effect);
     if (!inode)
         return -ENOENT;
+
     bool removes = effect->kind == EFFECT_REMOVE_XATTR;
     struct bytes old;
     if (removes && !inode_get_xattr(inode, effect->name, &old))
         return -ENODATA;
+
     cow_hook_notify(tree, inode);
     bool is_limit = inode_is_dir(inode) && bytes_equal(effect->name, bytes_of(XATTR_LIMIT));
     unsigned old_flags = inode_is_dir(inode) ? dir_policy_flags(inode) : 0;
     uint64_t before = file_counts_xattr_bytes(inode);
+
+    /* Only the flags of a directory are stored without an extension, and only by an effect that sets no ctime. */
+    bool needs_ext = removes || !preserves_times(tree, effect, inode) ||
+                     inode_xattr_needs_ext(inode->mode, effect->name, effect->value);
+
+    /* A limit is allocated first, so that nothing can fail once the xattr is set. After a failure, dir_limit_update
+     * frees a limit that has no xattr. */
     int rc = is_limit && !removes ? dir_limit_reserve(tree, inode) : 0;
-    if (rc == 0 && (removes || !preserves_times(tree, effect, inode) ||
-                    inode_xattr_needs_ext(inode->mode, effect->name, effect->value)))
+    if (rc == 0 && needs_ext)
         rc = value_add_fields(tree, &inode, INODE_EXT);
     if (rc == 0)
         rc = removes ? xattrs_remove(&inode_ext(inode)->xattrs, &tree->mem, effect->name)
@@ -452,8 +463,11 @@ static int apply_xattr(struct tree *tree, struct effect *effect)
         dir_limit_update(tree, inode);
     if (rc < 0)
         return rc;
+
     if (file_counts_xattr_bytes(inode) != before)
         file_counts_resize(tree, inode, file_counts_xattr_bytes(inode) - before);
+
+    /* The path cache stores the nearest setting and the outermost entry (dir_path.h), which may have changed. */
     if (dir_policy_is_setting(dir_policy_client_name(effect->name))) {
         dir_path_invalidate(tree);
     } else if (inode_is_dir(inode) && (old_flags ^ dir_policy_flags(inode)) & DIR_ENTRY) {
@@ -461,6 +475,7 @@ static int apply_xattr(struct tree *tree, struct effect *effect)
         dir_path_forget(tree, inode);
     }
     dir_policy_index(tree, inode);
+
     touch_attr(tree, inode, effect);
     effect->ret_inode = inode;
     return 0;
@@ -471,23 +486,31 @@ static int apply_expire(struct tree *tree, struct effect *effect)
     struct inode *inode = find_inode(tree, effect);
     if (!inode)
         return -ENOENT;
+
+    /* Expiry removes names. The root and an unlinked inode have none. */
     if (inode == tree->root)
         return -EBUSY;
-    /* Expiry removes names, and an unlinked inode has none. */
     if (effect->expires_ns != INT64_MAX && inode_nlink(inode) == 0)
         return -ENOENT;
+
     cow_hook_notify(tree, inode);
+
+    /* The batch's results assume that no directory on their path expires (walk_batch.h). */
     if (inode_is_dir(inode))
         walk_batch_clear(&tree->batch);
+
     int change = (effect->expires_ns != INT64_MAX) - ((inode->flags & INODE_EXPIRES) != 0);
     int rc = effect->expires_ns == INT64_MAX ? 0 : value_add_fields(tree, &inode, INODE_EXPIRES);
     if (rc == 0)
         rc = expiry_set(tree, inode, effect->expires_ns);
     if (rc < 0)
         return rc;
+
+    /* A directory counts the expiring files below it, once for each name. */
     if (change && inode_is_file(inode))
         for (const struct dentry *name = inode_first_dentry(inode); name; name = inode_next_dentry(name))
             file_counts_add(name->dir, (struct file_counts){.expiring = 1}, change);
+
     if (!preserves_times(tree, effect, inode))
         set_attr_version(inode, effect);
     effect->ret_inode = inode;
@@ -545,6 +568,7 @@ int tree_apply(struct tree *tree, struct effect *effect)
 {
     effect->ret_inode = effect->ret_dir = NULL;
     effect->ret_held = effect->ret_other = 0;
+
     switch (effect->kind) {
     case EFFECT_CREATE:
         return apply_create(tree, effect);
@@ -553,7 +577,7 @@ int tree_apply(struct tree *tree, struct effect *effect)
     case EFFECT_UNLINK:
     case EFFECT_RMDIR:
     case EFFECT_DETACH:
-        walk_batch_clear(&tree->batch);
+        walk_batch_clear(&tree->batch); /* it may have resolved a key through this name */
         return apply_unlink(tree, effect);
     case EFFECT_RENAME:
         walk_batch_clear(&tree->batch);
@@ -563,6 +587,8 @@ int tree_apply(struct tree *tree, struct effect *effect)
     case EFFECT_TRUNCATE:
     case EFFECT_PUNCH:
     case EFFECT_COPY:
+    case EFFECT_UPLOADED:
+    case EFFECT_DOWNLOADED:
         return apply_value(tree, effect);
     case EFFECT_ATTR:
         return apply_attr(tree, effect);
@@ -578,7 +604,7 @@ int tree_apply(struct tree *tree, struct effect *effect)
     case EFFECT_ALIGN:
         return apply_align(tree, effect);
     case EFFECT_SLOT_OWNERSHIP:
-        return 0;
+        return 0; /* it changes the store's state, not the tree */
     }
     return -EINVAL;
 }

@@ -59,6 +59,8 @@ static const uint16_t fields_of[] = {
     [EFFECT_RESTORE_TIMES] = FIELD_ID | FIELD_TIMES,
     [EFFECT_ALIGN] = FIELD_OFFSET | FIELD_LENGTH | FIELD_SEQUENCE,
     [EFFECT_SLOT_OWNERSHIP] = FIELD_VALUE,
+    [EFFECT_UPLOADED] = FIELD_ID | FIELD_VALUE,
+    [EFFECT_DOWNLOADED] = FIELD_ID | FIELD_OFFSET | FIELD_VALUE,
 };
 
 #define KINDS (sizeof fields_of / sizeof fields_of[0])
@@ -126,6 +128,7 @@ static char *put_header(char *at, const struct effect_base *base, const struct e
     return at;
 }
 
+/* Writes the fields in the order of enum field, which is part of the stored format. Returns the end of the output. */
 static char *put_fields(char *at, unsigned fields, const struct effect *effect)
 {
     if (fields & FIELD_DIR)
@@ -136,22 +139,26 @@ static char *put_fields(char *at, unsigned fields, const struct effect *effect)
         at = put_bytes(put_id(at, effect->to_dir), effect->to_name);
     if (fields & FIELD_ID)
         at = put_id(at, effect->id);
+
     if (fields & FIELD_OFFSET)
         at = put_varint(at, effect->offset);
     if (fields & FIELD_LENGTH)
         at = put_varint(at, effect->length);
     if (fields & FIELD_SOURCE)
         at = put_varint(put_id(at, effect->source), effect->source_offset);
+
     if (fields & FIELD_EXPIRES)
         at = put_varint(at, zigzag(effect->expires_ns));
     if (fields & FIELD_INODE)
         at = put_inode(at, effect);
     if (fields & FIELD_ATTR)
         at = put_attr(at, effect);
+
     if (fields & FIELD_XATTR_NAME)
         at = put_bytes(at, effect->name);
     if (fields & FIELD_VALUE)
         at = put_bytes(at, effect->value);
+
     if (fields & FIELD_TIMES)
         at = put_varint(put_varint(put_varint(at, zigzag(effect->mtime_ns)), zigzag(effect->atime_ns)),
                         zigzag(effect->btime_ns));
@@ -186,14 +193,18 @@ static void read_inode(struct decode *decode, struct effect *effect)
     effect->mode = (uint32_t)decode_varint_to(decode, UINT16_MAX);
     effect->uid = (uint32_t)decode_varint_to(decode, UINT32_MAX);
     effect->gid = (uint32_t)decode_varint_to(decode, UINT32_MAX);
+
     if (inode_mode_has_value(effect->mode))
         effect->value = decode_bytes(decode);
     else if (S_ISFIFO(effect->mode) || S_ISSOCK(effect->mode) || S_ISCHR(effect->mode) || S_ISBLK(effect->mode))
         effect->rdev = decode_varint(decode);
     else if (!S_ISDIR(effect->mode))
         decode->bad = true;
+
     if (effect->id == 0)
         decode->bad = true;
+
+    /* tree_apply asserts this length, so a corrupt record must be rejected here. */
     if (S_ISLNK(effect->mode) && (effect->value.len == 0 || effect->value.len > SYMLINK_BYTES_MAX))
         decode->bad = true;
 }
@@ -221,10 +232,13 @@ static void read_xattr_name(struct decode *decode, struct effect *effect)
         decode->bad = true;
 }
 
+/* Reads what put_fields has written. Sets decode->bad if the input is truncated or invalid. */
 static void read_fields(struct decode *decode, unsigned fields, struct effect *effect)
 {
     if (fields & FIELD_DIR)
         effect->dir = decode_id(decode);
+
+    /* An O_TMPFILE inode is stored with an empty name, which read_name would reject. */
     if (fields & FIELD_NAME && is_tmpfile(effect))
         decode->bad = decode_bytes(decode).len > 0 || decode->bad;
     else if (fields & FIELD_NAME)
@@ -235,6 +249,7 @@ static void read_fields(struct decode *decode, unsigned fields, struct effect *e
     }
     if (fields & FIELD_ID)
         effect->id = decode_id(decode);
+
     if (fields & FIELD_OFFSET)
         effect->offset = decode_varint(decode);
     if (fields & FIELD_LENGTH)
@@ -243,16 +258,19 @@ static void read_fields(struct decode *decode, unsigned fields, struct effect *e
         effect->source = decode_id(decode);
         effect->source_offset = decode_varint(decode);
     }
+
     if (fields & FIELD_EXPIRES)
         effect->expires_ns = unzigzag(decode_varint(decode));
     if (fields & FIELD_INODE)
         read_inode(decode, effect);
     if (fields & FIELD_ATTR)
         read_attr(decode, effect);
+
     if (fields & FIELD_XATTR_NAME)
         read_xattr_name(decode, effect);
     if (fields & FIELD_VALUE)
         effect->value = decode_bytes(decode);
+
     if (fields & FIELD_TIMES) {
         effect->mtime_ns = unzigzag(decode_varint(decode));
         effect->atime_ns = unzigzag(decode_varint(decode));
@@ -260,6 +278,8 @@ static void read_fields(struct decode *decode, unsigned fields, struct effect *e
     }
     if (fields & FIELD_SEQUENCE)
         effect->source_offset = decode_varint_to(decode, ID_SEQUENCE_MAX);
+
+    /* FIELD_VALUE also carries a file's data, so the limit for an xattr's value needs its own check. */
     if (fields & FIELD_XATTR_NAME && effect->value.len > XATTR_VALUE_BYTES_MAX)
         decode->bad = true;
 }

@@ -148,26 +148,37 @@ static int find_dir(struct tree_loader *loader, uint64_t id, struct inode **ret_
 
 /* --- inodes --- */
 
+/* Rejects a record that would violate the tree's invariants (tree.h) or limits, as far as it shows that by itself. */
 static int check_record(struct tree_loader *loader, const struct inode_record *record)
 {
-    bool is_dir = S_ISDIR(record->mode);
+    bool is_dir = S_ISDIR(record->mode), is_root = record->id == ROOT_ID;
+    bool expires = record->expires_ns != INT64_MAX;
+
+    /* This record ends the previous inode, whose names must be complete. */
     if (loader->names_left)
         return fail_corrupt(loader, "an inode has fewer names than declared");
+
+    /* The tree could give such an id to a new inode. */
     if (!is_allocated_id(loader->tree, record->id))
         return fail_corrupt(loader, "an inode has an id that was never allocated");
-    if (record->mode >> 16 || !(is_dir || inode_mode_has_value(record->mode) || S_ISCHR(record->mode) ||
-                                S_ISBLK(record->mode) || S_ISFIFO(record->mode) || S_ISSOCK(record->mode)))
+
+    bool is_special =
+        S_ISCHR(record->mode) || S_ISBLK(record->mode) || S_ISFIFO(record->mode) || S_ISSOCK(record->mode);
+    if (record->mode >> 16 || !(is_dir || is_special || inode_mode_has_value(record->mode)))
         return fail_corrupt(loader, "an inode has an invalid file type");
-    if (record->name_count > (is_dir ? 1 : LINKS_MAX) || (record->id == ROOT_ID && (record->name_count || !is_dir)))
+    if (record->name_count > (is_dir ? 1 : LINKS_MAX) || (is_root && (record->name_count || !is_dir)))
         return fail_corrupt(loader, "an inode has too many names");
-    if (record->name_count == 0 && record->id != ROOT_ID && (record->holds == 0 || record->expires_ns != INT64_MAX))
+
+    /* Nothing would free an unlinked inode without a hold. Only an inode with a name can expire. */
+    if (record->name_count == 0 && !is_root && (record->holds == 0 || expires))
         return fail_corrupt(loader, "an unlinked inode has no hold, or has a TTL");
-    if (record->holds > INT32_MAX)
+    if (record->holds > INODE_HOLDS_MAX)
         return fail_corrupt(loader, "an inode has too many holds");
     if (record->is_tmpfile && (record->name_count || is_dir))
         return fail_corrupt(loader, "an O_TMPFILE inode has a name or is a directory");
-    if (record->expires_ns != INT64_MAX && record->id == ROOT_ID)
+    if (expires && is_root)
         return fail_corrupt(loader, "the root has a TTL");
+
     uint64_t size = record->is_rope ? record->size : record->value.len;
     if (S_ISLNK(record->mode) ? size == 0 || size > SYMLINK_BYTES_MAX : size > VALUE_BYTES_MAX)
         return fail_corrupt(loader, "a value has an invalid length");
@@ -249,11 +260,16 @@ int tree_loader_add_inode(struct tree_loader *loader, const struct inode_record 
         rc = name_check(record->name, NULL) < 0 ? fail_corrupt(loader, "invalid file name") : 0;
     if (rc < 0)
         return rc;
+
     struct tree *tree = loader->tree;
     struct inode *dir = NULL;
+
+    /* An inode with its directory's default owner needs no field for it. The directory's own record may come later. A
+     * placeholder therefore takes its default from this record, and the root takes it from the first record. */
     loader->owner = attrs_of(record).owner;
     if (!loader->inode)
         inode_dir_part(tree->root)->owner = loader->owner;
+
     if (record->name_count == 1 && (rc = find_dir(loader, record->dir, &dir)) < 0)
         return rc;
     struct inode *existing = tree_find(tree, record->id); /* find_dir may have created a placeholder with this id */
@@ -262,6 +278,8 @@ int tree_loader_add_inode(struct tree_loader *loader, const struct inode_record 
         rc = fill_ext(loader, record);
     if (rc == 0 && record->expires_ns != INT64_MAX)
         rc = expiry_index_insert(expiry_index_for(&tree->expiry, loader->inode), &tree->mem, loader->inode);
+
+    /* A placeholder was allocated without a name, so it gets its name as a link. */
     return rc == 0 && existing && dir ? tree_loader_add_name(loader, record->dir, record->name) : rc;
 }
 
@@ -289,14 +307,21 @@ int tree_loader_add_xattr(struct tree_loader *loader, struct bytes name, struct 
 {
     struct inode *inode = loader->inode;
     struct bytes existing;
-    if (!inode || !(inode_ext(inode) || inode_is_dir(inode)) || name.len == 0 || name.len > XATTR_NAME_BYTES_MAX ||
-        value.len > XATTR_VALUE_BYTES_MAX || inode_get_xattr(inode, name, &existing))
+
+    /* The inode must not be reallocated. Only a directory can get an extension in place; any other inode has one if its
+     * record has announced xattrs. */
+    bool has_space = inode && (inode_ext(inode) || inode_is_dir(inode));
+    bool is_valid = name.len > 0 && name.len <= XATTR_NAME_BYTES_MAX && value.len <= XATTR_VALUE_BYTES_MAX;
+    if (!has_space || !is_valid || inode_get_xattr(inode, name, &existing))
         return fail_corrupt(loader, "invalid or duplicate xattr");
+
     if (inode_xattr_needs_ext(inode->mode, name, value) && !inode_add_fields(inode, mem_of(loader), INODE_EXT))
         return -ENOMEM;
     int rc = inode_set_xattr(inode, mem_of(loader), name, value);
     if (rc == 0)
         charge_names(inode, name.len + value.len);
+
+    /* A limit is counted in its ancestors, which may not be loaded yet. sum_file_counts therefore completes it. */
     if (rc == 0 && inode_is_dir(inode) && bytes_equal(name, bytes_of(XATTR_LIMIT)))
         rc = dir_limit_reserve(loader->tree, inode);
     dir_policy_index(loader->tree, loader->inode);
@@ -312,6 +337,17 @@ int tree_loader_add_chunk(struct tree_loader *loader, uint64_t id, uint64_t numb
     int rc = rope_restore(&inode_ext(inode)->rope, mem_of(loader), number, data);
     charge_names(inode, file_counts_value_bytes(inode) - before);
     return rc == -EINVAL ? fail_corrupt(loader, "a chunk has an invalid position or length") : rc;
+}
+
+int tree_loader_add_extent(struct tree_loader *loader, uint64_t id, struct bytes encoded)
+{
+    struct inode *inode = loader->inode && loader->inode->id == id ? loader->inode : tree_find(loader->tree, id);
+    if (!inode || !inode_is_file(inode))
+        return fail_corrupt(loader, "an extent belongs to no file");
+    uint64_t before = file_counts_value_bytes(inode);
+    int rc = cold_add(&loader->tree->cold, inode, encoded);
+    charge_names(inode, file_counts_value_bytes(inode) - before);
+    return rc == -EINVAL ? fail_corrupt(loader, "an extent is invalid") : rc;
 }
 
 /* Checks that there are no cycles: every directory must lead up to the root or to an unlinked directory. */

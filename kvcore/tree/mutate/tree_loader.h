@@ -43,6 +43,8 @@ int tree_loader_add_xattr(struct tree_loader *loader, struct bytes name, struct 
 
 /* Adds one chunk to the rope of a previously added inode. */
 int tree_loader_add_chunk(struct tree_loader *loader, uint64_t id, uint64_t number, struct bytes data);
+/* Likewise adds an encoded extent (cold.h). */
+int tree_loader_add_extent(struct tree_loader *loader, uint64_t id, struct bytes encoded);
 
 /* Finishes the load after the last record: runs the checks that need the whole tree. */
 int tree_loader_end(struct tree_loader *loader);

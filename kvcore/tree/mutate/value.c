@@ -5,6 +5,9 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/tree/id_map.h"
 
+#include <stdlib.h>
+#include <sys/param.h>
+
 /* A truncation is not checked against the memory limit, so only this many of its zeros may be stored. */
 enum { INLINE_ZEROS_MAX = 255 };
 
@@ -128,7 +131,7 @@ static bool is_too_long(uint64_t offset, uint64_t length)
     return offset > VALUE_BYTES_MAX || length > VALUE_BYTES_MAX - offset;
 }
 
-int value_write(struct tree *tree, struct inode **inode, uint64_t offset, struct bytes data)
+static int value_write(struct tree *tree, struct inode **inode, uint64_t offset, struct bytes data)
 {
     if (is_too_long(offset, data.len))
         return -EFBIG;
@@ -148,7 +151,7 @@ int value_write(struct tree *tree, struct inode **inode, uint64_t offset, struct
     return rope_write(&inode_ext(*inode)->rope, &tree->mem, offset, data);
 }
 
-int value_truncate(struct tree *tree, struct inode **inode, uint64_t size)
+static int value_truncate(struct tree *tree, struct inode **inode, uint64_t size)
 {
     if (size > VALUE_BYTES_MAX)
         return -EFBIG;
@@ -170,7 +173,7 @@ static void inline_punch(struct inode *inode, uint64_t offset, uint64_t length)
     memset(inode_inline(inode) + offset, 0, length < left ? (size_t)length : left);
 }
 
-int value_punch(struct tree *tree, struct inode **inode, uint64_t offset, uint64_t length, bool extend)
+static int value_punch(struct tree *tree, struct inode **inode, uint64_t offset, uint64_t length, bool extend)
 {
     if (is_too_long(offset, length))
         return -EFBIG;
@@ -216,19 +219,23 @@ static int copy_within(struct rope *rope, struct mem *mem, uint64_t offset, uint
     return rc;
 }
 
-int value_copy(struct tree *tree, struct inode **inode, uint64_t offset, const struct inode *source,
-               uint64_t source_offset, uint64_t length)
+static int value_copy(struct tree *tree, struct inode **inode, uint64_t offset, const struct inode *source,
+                      uint64_t source_offset, uint64_t length)
 {
     uint64_t size = inode_size(source);
-    bool within = source == *inode;
+    bool within = source == *inode; /* decided now, because to_rope may reallocate the inode */
+
     if (is_too_long(offset, length))
         return -EFBIG;
     if (source_offset > size || length > size - source_offset)
         return -EINVAL;
     if (within && length && offset < source_offset + length && source_offset < offset + length)
         return -EINVAL;
-    if (length <= INLINE_BYTES_MAX)
+
+    if (length <= INLINE_BYTES_MAX && !cold_count(inode_cold(source), source_offset, length))
         return copy_small(tree, inode, offset, source, source_offset, length);
+
+    /* Any other source is a rope, whose chunks the target can share once it is a rope too. */
     int rc = to_rope(tree, inode);
     if (rc < 0)
         return rc;
@@ -236,4 +243,88 @@ int value_copy(struct tree *tree, struct inode **inode, uint64_t offset, const s
     if (within)
         return copy_within(rope, &tree->mem, offset, source_offset, length);
     return rope_copy(rope, &tree->mem, offset, &inode_ext(source)->rope, source_offset, length);
+}
+
+/* --- effects --- */
+
+/* Applies the effect to the inline value or the rope, and ignores the extents. */
+static int change_bytes(struct tree *tree, struct inode **inode, const struct effect *effect)
+{
+    switch (effect->kind) {
+    case EFFECT_SET:
+        return value_set(tree, inode, effect->value);
+    case EFFECT_WRITE:
+    case EFFECT_DOWNLOADED:
+        return value_write(tree, inode, effect->offset, effect->value);
+    case EFFECT_TRUNCATE:
+        return value_truncate(tree, inode, effect->offset);
+    case EFFECT_PUNCH:
+        return value_punch(tree, inode, effect->offset, effect->length, effect->flags & EFFECT_EXTEND);
+    default:
+        CHECK(effect->kind == EFFECT_COPY);
+        return value_copy(tree, inode, effect->offset, tree_find(tree, effect->source), effect->source_offset,
+                          effect->length);
+    }
+}
+
+/* Returns the length of the range, from the effect's offset, whose old bytes the effect replaces or removes. */
+static uint64_t replaced_length(const struct effect *effect)
+{
+    if (effect->kind == EFFECT_SET || effect->kind == EFFECT_TRUNCATE)
+        return VALUE_BYTES_MAX;
+    return effect->kind == EFFECT_PUNCH || effect->kind == EFFECT_COPY ? effect->length : effect->value.len;
+}
+
+/* Returns the `count` extents of a copy's source range, clipped and moved to the target. The caller frees them. */
+static struct cold_extent *copy_extents(const struct cold *source, const struct effect *effect, size_t count)
+{
+    struct cold_extent *extents = malloc(count * sizeof *extents);
+    const struct cold_extent *from = &source->extents[cold_find(source, effect->source_offset)];
+    for (size_t i = 0; extents && i < count; i++) {
+        uint64_t start = MAX(from[i].offset, effect->source_offset);
+        uint64_t end = MIN(cold_extent_end(&from[i]), effect->source_offset + effect->length);
+        extents[i] = (struct cold_extent){.offset = start - effect->source_offset + effect->offset,
+                                          .object = from[i].object,
+                                          .object_offset = from[i].object_offset + (uint32_t)(start - from[i].offset),
+                                          .length = (uint32_t)(end - start)};
+    }
+    return extents;
+}
+
+/* Changes the bytes, and then replaces the extents in their range by those of a copy's source, or by none. */
+__attribute__((noinline)) static int change_bytes_and_extents(struct tree *tree, struct inode **inode,
+                                                              const struct effect *effect)
+{
+    uint64_t offset = effect->kind == EFFECT_SET ? 0 : effect->offset, length = replaced_length(effect);
+    const struct cold *source = effect->kind == EFFECT_COPY ? inode_cold(tree_find(tree, effect->source)) : NULL;
+    size_t count = cold_count(source, effect->source_offset, length);
+
+    /* A truncation or a punch may leave a chunk with only hidden bytes, which cold_replace must free. */
+    bool may_hide_chunk = inode_cold(*inode) && effect->kind != EFFECT_WRITE;
+    if (count == 0 && !may_hide_chunk && cold_count(inode_cold(*inode), offset, length) == 0)
+        return change_bytes(tree, inode, effect);
+
+    /* Everything that can fail comes first. The source's extents are copied, because the source may be the target. */
+    struct cold_extent *copied = count ? copy_extents(source, effect, count) : NULL;
+    int rc = count && !copied ? -ENOMEM : value_add_fields(tree, inode, INODE_EXT);
+    if (rc == 0)
+        rc = cold_reserve(&tree->cold, *inode, count);
+    if (rc == 0)
+        rc = change_bytes(tree, inode, effect);
+
+    if (rc == 0)
+        cold_replace(*inode, offset, offset + length, copied, count);
+    free(copied);
+    return rc;
+}
+
+int value_apply(struct tree *tree, struct inode **inode, const struct effect *effect)
+{
+    /* The most frequent effect skips the dispatch, which would add 1 % to the instructions of a small `set`. */
+    if (effect->kind == EFFECT_SET && tree->cold.objects.count == 0)
+        return value_set(tree, inode, effect->value);
+
+    if (effect->kind == EFFECT_UPLOADED)
+        return cold_add(&tree->cold, *inode, effect->value);
+    return tree->cold.objects.count ? change_bytes_and_extents(tree, inode, effect) : change_bytes(tree, inode, effect);
 }

@@ -20,18 +20,8 @@ void value_update_pointers(struct tree *tree, const struct inode *old, struct in
 /* Replaces the whole value. */
 int value_set(struct tree *tree, struct inode **inode, struct bytes value);
 
-/* Writes at an offset, extending the value if needed. */
-int value_write(struct tree *tree, struct inode **inode, uint64_t offset, struct bytes data);
-
-/* Truncates the value, or extends it with a hole. */
-int value_truncate(struct tree *tree, struct inode **inode, uint64_t size);
-
-/* Punches a hole. If `extend` is set, also extends the value to at least the end of the range. */
-int value_punch(struct tree *tree, struct inode **inode, uint64_t offset, uint64_t length, bool extend);
-
-/* Copies bytes from another file or within this one. Returns -EINVAL if the source is too short or the ranges
- * overlap. */
-int value_copy(struct tree *tree, struct inode **inode, uint64_t offset, const struct inode *source,
-               uint64_t source_offset, uint64_t length);
+/* Applies an effect on the value of a file. The source of a copy must be a file too. Returns -EINVAL if that is too
+ * short, if the ranges of a copy within one file overlap, or if an extent is invalid. */
+int value_apply(struct tree *tree, struct inode **inode, const struct effect *effect);
 
 #endif

@@ -1,5 +1,6 @@
 #!/usr/bin/env bats
 # A successor's environment must not lead into its own mount; see fsd/keeper/keeper_environment.h.
+# tests/unit/fsd/test_keeper_environment.c has the cases of the filter.
 
 load ../../lib/common
 load ../../lib/expect
@@ -38,9 +39,14 @@ restarts_with() {
     done
 }
 
-@test "a library path loses only the directories in the mount" {
-    mount_with "LD_LIBRARY_PATH=$M/lib:$T/a::$M;${M}2:$M old:$M/../lib:$M/last"
-    restarts_with "LD_LIBRARY_PATH=$T/a::${M}2:$M old"
+@test "a successor loses the paths into its mount, also through a symlink that is newer than the mount" {
+    local names=(HOME TMPDIR TZ TZDIR NLSPATH GCONV_PATH OPENSSL_CONF SSL_CERT_FILE GNUTLS_SYSTEM_PRIORITY_FILE)
+    M="$T/a b:c"
+    mkdir "$M"
+    # The successor works in the root directory, so "." does not lead into the mount.
+    (cd "$M" && mount_with "${names[@]/%/=$M/path}" "LD_LIBRARY_PATH=.:$T/link/lib:" "KV_ADDRESS_CACHE=$M/addresses")
+    ln -s 'a b:c/software' "$T/link"
+    restarts_with "${names[@]/%/=}" LD_LIBRARY_PATH=.: "KV_ADDRESS_CACHE=$M/addresses"
 }
 
 @test "a library outside the mount is still loaded" {
@@ -54,44 +60,12 @@ restarts_with() {
     grep -F "$T/lib/libextra.so" "/proc/$(daemon_of "$M")/maps"
 }
 
-@test "every variable loses its paths in the mount, but those of kvfs" {
-    local names=(HOME TMPDIR TZDIR NLSPATH GCONV_PATH OPENSSL_CONF SSL_CERT_FILE GNUTLS_SYSTEM_PRIORITY_FILE)
-    mount_with "${names[@]/%/=$M/path}" "TZ=:$M/zone" "KV_ADDRESS_CACHE=$M/addresses" 'OTHER=:a b;c:'
-    restarts_with "${names[@]/%/=}" TZ= "KV_ADDRESS_CACHE=$M/addresses" 'OTHER=:a b;c:'
-}
-
-@test "a list that is longer than any path keeps its other directories" {
-    local list
-    list=$(seq -s : -f "$T/directory-%g" 300)
-    mount_with "NLSPATH=$list:$M"
-    restarts_with "NLSPATH=$list"
-}
-
-@test "relative paths start at the root, also if kvfs was started in the mount point" {
-    mkdir "$M"
-    (cd "$M" && mount_with "LD_LIBRARY_PATH=.:${M#/}/lib:..$M:")
-    restarts_with LD_LIBRARY_PATH=.:
-}
-
-@test "a symlink into the mount counts, even if it is newer than the mount" {
-    ln -s loop "$T/loop"
-    mount_with "LD_LIBRARY_PATH=$T/link/lib" "NLSPATH=$T/loop"
-    ln -s mnt/software "$T/link"
-    restarts_with LD_LIBRARY_PATH= "NLSPATH=$T/loop"
-}
-
 @test "a bind mount of a directory in the mount counts" {
     needs_root "to make a bind mount"
     mount_with "LD_LIBRARY_PATH=$T/bound/lib"
     mkdir "$M/software" "$T/bound"
     mount --bind "$M/software" "$T/bound"
     restarts_with LD_LIBRARY_PATH=
-}
-
-@test "a mount point may contain a space and a colon" {
-    M="$T/a b:c"
-    mount_with "TZ=$M/zone"
-    restarts_with TZ=
 }
 
 @test "a path into another mount that does not reply delays no restart" {

@@ -5,6 +5,9 @@
  * It reports by creating files in the directory $BLOCK_NOTIFY_DIR: `held` when the thread is blocked, then `alive` or
  * `freed` for the state of the connection's descriptor. The thread is recognized by its working directory, the mount.
  */
+#ifndef _GNU_SOURCE
+#define _GNU_SOURCE
+#endif
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <limits.h>

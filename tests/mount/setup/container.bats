@@ -74,3 +74,20 @@ EOF
     wait_until server_is_ready
     grep -q 'after a host has failed, but only 64 MiB' "$T/server.log"
 }
+
+@test "the kernel's name cache in a container does not shrink the store" {
+    local usage
+    [[ ! ${SAN:-} =~ address|thread ]] || skip "a sanitizer has an allocator of its own"
+    make_group 128
+    # Each failed lookup leaves a negative dentry, which is charged to the cgroup.
+    (inside /usr/bin/python3 -c 'import os
+for i in range(70000): os.access(f"/usr/bin/{os.getpid()}-{i:0220}", os.F_OK)')
+    usage=$(cat "$GROUP"/memory.{current,usage_in_bytes} 2>/dev/null || true)
+    ((usage > 24 << 20)) || skip "this kernel or file system keeps no negative dentries for a cgroup"
+
+    inside "$KV_BIN/kvcored" --unix "$T/s.sock" >"$T/server.out" 2>"$T/server.log" </dev/null 3>&- &
+    SERVER_PID=$!
+    wait_until server_is_ready
+    export KV_STORE=kv+unix://$T/s.sock
+    limit_is_at_least 60 # of the 69 MiB that an empty container gives; the dentries would take more than 16
+}

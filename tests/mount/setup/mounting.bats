@@ -421,6 +421,8 @@ SCRIPT
     fails grep 'already mounted' "$T/kvfs.log"
     mount_kvfs "$KV_STORE" "$T/second"
     grep -q "already mounted at $M:.*mount --bind $M $T/second" "$T/kvfs.log"
+    mount_kvfs "$KV_STORE" "$T/third" -o ro
+    grep -q "mount --bind -o ro .* $T/third" "$T/kvfs.log"
 }
 
 @test "a second mount that overlaps a subdirectory mount causes a warning with an alternative" {

@@ -30,7 +30,7 @@ def runs_command(step, name):
 
 
 def find_uncovered(commands, steps):
-    compared = [step for step in steps if step.verb in ("once", "poll") and step.status == 0]
+    compared = [step for step in steps if step.verb in ("once", "retry", "poll") and step.status == 0]
     return sorted(name for name in commands if not any(runs_command(step, name) for step in compared))
 
 

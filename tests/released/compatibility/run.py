@@ -2,24 +2,37 @@
 
     run.py SCENARIO OLD_HOST NEW_HOST OLD_KV NEW_KV
 
-A HOST is the directory of a host from tests/docs/hosts.bash. On a busy machine, two stores can differ for a moment: a
-replica lags, or a node replies late. A report is therefore repeated until both agree. An incompatibility persists.
+A HOST is the directory of a host from tests/docs/hosts.bash.
+
+On a busy machine, two stores can be in different states for a moment: a replica lags, or a node replies late. The gate
+waits for such a difference to end, but one matching reply does not prove that it has:
+
+- A report must agree several times in a row, and more often after each difference. A state settles, while a change
+  that appears in only some replies keeps returning.
+- No state explains a changed JSON type or a crash, so these fail at once.
+- This tree repeats a failed command only if its sentinels have logged a failover, or if the step is a `retry`.
 """
 import collections
 import concurrent.futures
 import pathlib
+import re
+import signal
 import sys
 import time
 
 from kv_commands import list_commands, runs_command
-from shape import compare, shape_of
+from shape import compare, compare_json_types, shape_of
 from steps import read_steps
 
 COMMAND_TIMEOUT_S = 120
 SETTLE_TIMEOUT_S = 90
 SETTLE_TIMEOUT_AFTER_FAILURE_S = 5  # the test has failed already, and one change may affect many steps
 RETRY_PAUSE_S = 0.3
+TRANSITION_PAUSE_S = 3
+REQUIRED_AGREEMENTS = (3, 6, 12, 24)  # in a row, after 0 to 3 periods of differences; a fourth period fails the step
 FAILOVER_STATUSES = (3, 4)
+FAILOVER_EVENT = re.compile(rb": (?:down|failover|loss): ")  # as sentinel_log_event writes it
+CRASH_STATUSES = [128 + number for number in (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGSEGV)]
 
 Result = collections.namedtuple("Result", "status stdout stderr")
 
@@ -43,6 +56,10 @@ class Host:
             time.sleep(0.01)
         return Result(int(status.read_text()), stdout.read_text(errors="replace"), stderr.read_text(errors="replace"))
 
+    def count_failover_events(self):
+        """Reads the daemons' logs on all hosts of this release."""
+        return sum(len(FAILOVER_EVENT.findall(log.read_bytes())) for log in self.directory.parent.glob("*/*.log"))
+
 
 def attempts(timeout_s):
     deadline = time.monotonic() + timeout_s
@@ -52,13 +69,19 @@ def attempts(timeout_s):
         yield
 
 
-def run_step(host, step, timeout_s):
-    """Repeats a command that an unintended failover may have interrupted, as an operator would."""
+def run_command(host, step, timeout_s, is_under_test):
+    """Repeats a command that a failover has interrupted. Repetitions by the previous release can hide no change."""
+    needs_failover = is_under_test and step.verb != "retry"
+    events_before = host.count_failover_events()
+    result = host.run(step.text)
+
+    # A command can fail before the sentinels notice the cause.
     for _ in attempts(timeout_s):
-        result = host.run(step.text)
         if step.status != 0 or result.status not in FAILOVER_STATUSES:
             break
-        print(f"repeating after exit status {result.status}: {step.text}")
+        if not needs_failover or host.count_failover_events() > events_before:
+            print(f"repeating after exit status {result.status}: {step.text}")
+            result = host.run(step.text)
     return result
 
 
@@ -79,13 +102,49 @@ def check_results(step, old, new, ignored):
     return compare(old_shape, shape_of(step.text, new.stdout), ignored)
 
 
-def check_step(hosts, step, ignored, timeout_s):
+def find_definite_changes(step, old, new, ignored):
+    """Returns the differences that no state of a store explains."""
+    if new.status in CRASH_STATUSES:
+        return check_status(step, "this tree", new)
+    if old.status == new.status == step.status and "--json" in step.text.split():
+        return compare_json_types(shape_of(step.text, old.stdout), shape_of(step.text, new.stdout), ignored)
+    return []
+
+
+def check_command(old_host, new_host, step, ignored, timeout_s):
     with concurrent.futures.ThreadPoolExecutor() as pool:
-        for _ in attempts(timeout_s):
-            old, new = pool.map(lambda host: run_step(host, step, timeout_s), hosts)
-            messages = check_results(step, old, new, ignored)
-            if not messages or step.verb != "poll":
+        old = pool.submit(run_command, old_host, step, timeout_s, is_under_test=False)
+        new = pool.submit(run_command, new_host, step, timeout_s, is_under_test=True)
+    return check_results(step, old.result(), new.result(), ignored)
+
+
+def check_report(old_host, new_host, step, ignored, timeout_s):
+    agreements = periods = 0
+    for _ in attempts(timeout_s):
+        # The timeout limits only the wait for an agreement, so a slow machine can finish the confirmation.
+        while True:
+            with concurrent.futures.ThreadPoolExecutor() as pool:
+                old, new = pool.map(lambda host: host.run(step.text), (old_host, new_host))
+            if messages := check_results(step, old, new, ignored):
                 break
+            agreements += 1
+            if agreements == REQUIRED_AGREEMENTS[periods]:
+                return []
+
+        if changes := find_definite_changes(step, old, new, ignored):
+            return changes
+
+        # Differences in a row are one period.
+        if agreements or not periods:
+            periods += 1
+            print(f"waiting after {agreements} agreements: {step.text}: {messages[0]}")
+        if periods == len(REQUIRED_AGREEMENTS):
+            return [*messages, f"the releases agree only in some replies: they have differed {periods} times"]
+
+        # The nodes of a store notice a change at different times, so replies may alternate for a moment.
+        if agreements:
+            time.sleep(TRANSITION_PAUSE_S)
+        agreements = 0
     return messages
 
 
@@ -98,9 +157,11 @@ def run_scenario(steps, old_host, new_host, new_commands):
             ignored.append(step.text)
             continue
         if any(runs_command(step, name) for name in new_commands):
-            messages = check_status(step, "this tree", run_step(new_host, step, timeout_s))
+            messages = check_status(step, "this tree", run_command(new_host, step, timeout_s, is_under_test=True))
+        elif step.verb == "poll":
+            messages = check_report(old_host, new_host, step, ignored, timeout_s)
         else:
-            messages = check_step((old_host, new_host), step, ignored, timeout_s)
+            messages = check_command(old_host, new_host, step, ignored, timeout_s)
         if not messages:
             continue
         yield step, messages

@@ -49,7 +49,8 @@ def walk_json(field, value):
     if isinstance(value, list):
         for row in value:
             # A row with a name is a field of its own, so `kv config get` may list a new setting.
-            name = row.get("name", "") if isinstance(row, dict) else ""
+            # The name in an event is only its shard.
+            name = row.get("name", "") if isinstance(row, dict) and "event" not in row else ""
             yield from walk_json(f"{field}[{name}]", row)
 
 
@@ -136,3 +137,23 @@ def compare(old_shape, new_shape, ignored=()):
         if new_forms != old_forms:
             messages.append(f"{field}: was {', '.join(sorted(old_forms))}; is {', '.join(sorted(new_forms))}")
     return messages
+
+
+def json_type(form):
+    if form.startswith('"'):
+        return "string"
+    return "boolean" if form in ("true", "false") else form
+
+
+def json_types(shape, ignored):
+    """Returns the types of each field. null is no type, because many fields are null in some states."""
+    return {field: {json_type(form) for form in forms - {"null", "no output"}}
+            for field, forms in forms_by_field(shape, ignored).items()}
+
+
+def compare_json_types(old_shape, new_shape, ignored=()):
+    """Returns a message for each old field that has a new type."""
+    new = json_types(new_shape, ignored)
+    return [f"{field}: was {', '.join(sorted(types))}; is {', '.join(sorted(new[field]))}"
+            for field, types in sorted(json_types(old_shape, ignored).items())
+            if types and new.get(field, set()) - types]

@@ -2,7 +2,8 @@
 
     run COMMAND            prepares later steps. It must succeed, and its output is not compared.
     once STATUS COMMAND    must exit with STATUS, and print a compatible output.
-    poll STATUS COMMAND    the same for a report, which is repeated until the stores have settled.
+    retry 0 COMMAND        the same for a command that exits with 3 or 4 until the store has noticed an earlier step.
+    poll STATUS COMMAND    the same for a report, which is repeated until it agrees several times in a row.
     ignore PATTERN         later steps do not compare a "FIELD: FORM" that starts with this regular expression.
     include FILE           the steps of another file.
 
@@ -17,7 +18,7 @@ Step = collections.namedtuple("Step", "location verb status text")
 def read_steps(path):
     for number, line in enumerate(path.read_text().splitlines(), 1):
         location = f"{path.name}:{number}"
-        if match := re.fullmatch(r"(once|poll) (\d+) (.+)", line):
+        if match := re.fullmatch(r"(once|retry|poll) (\d+) (.+)", line):
             verb, status, command = match.groups()
             yield Step(location, verb, int(status), command.replace("[--json]", "--json"))
             if "[--json]" in command:

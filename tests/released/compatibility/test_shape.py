@@ -37,6 +37,9 @@ class JsonTest(ShapeTest):
         self.accepts('"keys"', '"new": [null], "keys"')
         self.accepts("false}", 'false}, {"name": "new", "live": true}')
 
+    def test_the_events_of_all_shards_share_their_fields(self):
+        self.assertIn((".[].event", '"up"'), shape_of(self.command, '[{"name": "cache", "event": "up"}]'))
+
     def test_a_field_must_stay(self):
         self.rejects('"keys"', '"files"', ".keys: was integer; is missing")
         self.rejects('"dir"', '"path"', ".settings[dir]: was object; is missing")

@@ -247,7 +247,7 @@ static void apply_to_names(struct state *state, const struct call *call, struct 
         break;
     case CALL_EVICTED_ENTRY:
         state->no_subtree |= 1u << call->path;
-        /* fall through */
+        [[fallthrough]];
     case CALL_EVICTED_PARENT:
         unlink_path(state, call->path);
         state->dirs &= ~(1u << call->path);
@@ -278,7 +278,7 @@ static void apply_to_names(struct state *state, const struct call *call, struct 
     case CALL_MOVE_DIR:
         if (call->path != call->other)
             state->no_subtree |= 1u << call->other;
-        /* fall through */
+        [[fallthrough]];
     case CALL_EXCHANGE:
         exchange(state, call->path, call->other);
         break;

@@ -13,6 +13,7 @@
 #include "kvcore/store/state/inode_stream.h"
 #include "tests/sim/cluster/cluster_internal.h"
 #include "tests/support/deferred_next.h"
+#include "tests/support/store_invariants.h"
 
 enum { TICK_MS = 25, SLICE = 100 };
 
@@ -367,6 +368,8 @@ void primary_flush(struct primary *primary)
     drain_queue(&primary->replies, send_when_committed);
     if (primary->is_dead)
         drain_queue(&primary->parked, execute); /* their connections are closed */
+    else
+        store_check_tables(&primary->store);
 }
 
 static void on_tick(void *subject, uint64_t number, struct bytes bytes)

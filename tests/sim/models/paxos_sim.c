@@ -46,12 +46,13 @@ static void post(struct paxos_sim *sim, unsigned from, unsigned to, bool is_repl
     } while (happens(sim, sim->repeat_percent));
 }
 
-/* Only the first letter of an address matters, so that a machine can have several addresses. */
+/* Only the first character of an address matters, so that a machine can have several addresses. A digit stands for an
+ * IP address: "1.0.0.1:1" leads to the same machine as "a:1". */
 static void host_send(struct paxos_host *host, const char *address, struct bytes request)
 {
     struct paxos_machine *machine = (struct paxos_machine *)host;
     struct paxos_sim *sim = machine->sim;
-    unsigned to = (unsigned)(address[0] - 'a');
+    unsigned to = (unsigned)(address[0] - (address[0] <= '9' ? '1' : 'a'));
     sim->requests++;
     if (sim->on_request)
         sim->on_request(sim, request);
@@ -148,6 +149,12 @@ void paxos_sim_split(struct paxos_sim *sim, unsigned mask)
             sim->cut[from][to] = (mask >> from & 1) != (mask >> to & 1);
 }
 
+static void check_invariants(const struct paxos_machine *machine)
+{
+    if (machine->paxos)
+        paxos_check_invariants(machine->paxos, machine->sim->has_bug ? PAXOS_CHECK_CHEAP : PAXOS_CHECK_ALL);
+}
+
 static void deliver(struct paxos_sim *sim, struct paxos_packet *packet)
 {
     struct paxos_machine *machine = &sim->machines[packet->to];
@@ -162,6 +169,7 @@ static void deliver(struct paxos_sim *sim, struct paxos_packet *packet)
     } else if (machine->paxos) {
         CHECK(machine->registers->ops->serve(machine->registers, bytes, &reply) == 0);
     }
+    check_invariants(machine);
     if (disk_sim_is_off(machine->disk))
         paxos_machine_stop(machine);
     else if (reply.len)
@@ -175,6 +183,7 @@ static void tick(struct paxos_sim *sim, struct paxos_machine *machine)
     sim->ticks++;
     machine->wake_ms = paxos_tick(machine->paxos, sim->now_ms);
     CHECK(machine->wake_ms >= sim->now_ms);
+    check_invariants(machine);
     if (disk_sim_is_off(machine->disk))
         paxos_machine_stop(machine);
 }

@@ -32,6 +32,7 @@ struct paxos_sim {
     unsigned loss_percent, repeat_percent, late_percent /* delayed by up to 2 s */, delay_ms;
     unsigned distance_ms;                                            /* added to the random delay of every message */
     void (*on_request)(struct paxos_sim *sim, struct bytes request); /* called for each request sent; may be NULL */
+    bool has_bug; /* an injected bug must be detected by its effects, so only the cheap invariants are asserted */
     uint64_t ticks, requests;
     TAILQ_HEAD(paxos_packets, paxos_packet) packets; /* sorted by arrival time */
 };

@@ -188,10 +188,16 @@ static void calls_are_checked_limited_and_cancelled(void **state)
 {
     (void)state;
     static struct outcome outcomes[PAXOS_CALLS_MAX + 1];
+    static const char zeros[REGISTER_VALUE_BYTES_MAX + 1];
     bootstrap(3);
     const struct registers_ops *ops = at(A)->ops;
     assert_int_equal(ops->get(at(A), PAXOS_MEMBERS_NAME, on_value, NULL), -EINVAL);
     assert_int_equal(ops->swap(at(A), "r", 1, &(struct register_value){.version = 1}, on_value, NULL), -EINVAL);
+    const struct register_value too_long = {.version = 1, .bytes = bytes_make(zeros, sizeof zeros)};
+    assert_int_equal(ops->swap(at(A), "r", 0, &too_long, on_value, NULL), -EINVAL);
+    assert_int_equal(ops->swap(at(A), PAXOS_MEMBERS_NAME, 0, &(struct register_value){.version = 1}, on_value, NULL),
+                     -EINVAL);
+    assert_int_equal(ops->add(at(A), "", on_done, NULL), -EINVAL);
     for (unsigned i = 0; i < PAXOS_CALLS_MAX; i++)
         assert_int_equal(ops->get(at(A), "r", on_value, &outcomes[i]), 0);
     assert_int_equal(ops->get(at(A), "r", on_value, NULL), KV_BUSY);
@@ -489,6 +495,31 @@ static void a_member_that_cannot_reach_its_own_address_votes_after_a_delay(void 
     assert_int_equal(swap(A, "r", 0).rc, 0);
 }
 
+static void ignore_close(struct paxos_host *host, void (*on_closed)(void *user), void *user)
+{
+    (void)host, (void)on_closed, (void)user;
+}
+
+/* Earlier releases do not read the spare file. */
+static void a_shutdown_moves_the_votes_out_of_their_spare_files_and_accepts_no_calls(void **state)
+{
+    (void)state;
+    bootstrap(1);
+    swap(A, "r", 0);
+    assert_int_equal(paxos_acceptor_find(&sim.machines[A].paxos->acceptor, "r")->location, PAXOS_FILE_SPARE);
+
+    sim.machines[A].host.close = ignore_close;
+    at(A)->ops->free(at(A), NULL, NULL);
+    assert_int_equal(at(A)->ops->get(at(A), "r", on_value, NULL), -ECANCELED);
+    assert_int_equal(at(A)->ops->add(at(A), "b:1", on_done, NULL), -ECANCELED);
+    paxos_sim_run(&sim, SOON_MS);
+    stop_machine(A);
+
+    assert_int_equal(disk_remove(sim.machines[A].disk, "spare-register-r"), 0);
+    start(A);
+    assert_int_equal(get(A, "r").version, 1);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -516,6 +547,7 @@ int main(void)
         TEST(a_swap_completes_if_the_distant_proposer_that_preempted_it_fails),
         TEST(a_hung_disk_delays_no_swap),
         TEST(truncated_messages_are_rejected_and_corrupt_ones_do_no_harm),
+        TEST(a_shutdown_moves_the_votes_out_of_their_spare_files_and_accepts_no_calls),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

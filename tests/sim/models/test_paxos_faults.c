@@ -311,6 +311,7 @@ static const char *run_seed(uint64_t seed, enum paxos_bug bug)
     paxos_bugs_inject(run->bug = bug);
     paxos_sim_init(&run->sim, seed, 3 + seed % 3);
     run->sim.on_request = on_request;
+    run->sim.has_bug = bug != BUG_NONE;
     run->proposed_list = 1;
     for (unsigned i = 0; i < CLIENTS; i++)
         run->clients[i].run = run;

@@ -221,6 +221,7 @@ static void play_proposer(struct player *player, struct origin last)
         play_call(player, last.input == INPUT_SWAP);
     while (paxos_tick(player->paxos, player->now_ms) == player->now_ms)
         continue;
+    paxos_check_invariants(player->paxos, player->search->bug == BUG_NONE ? PAXOS_CHECK_ALL : PAXOS_CHECK_CHEAP);
     player->proposer.waits += last.input == INPUT_WAIT && player->proposer.polls > polls;
 }
 

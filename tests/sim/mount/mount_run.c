@@ -9,6 +9,8 @@ enum { TEXTS = 32, TEXT_BYTES = 512 };
 
 struct mount_run mount_run;
 
+void __gcov_dump(void) __attribute__((weak));
+
 void *run_alloc(size_t bytes)
 {
     void *memory = calloc(1, bytes);
@@ -55,4 +57,10 @@ void run_fail(enum mount_violation kind, const char *format, ...)
     run_exit();
 }
 
-void run_exit(void) { _exit(0); }
+void run_exit(void)
+{
+    /* _exit skips the handler that saves the counters of `make coverage`. */
+    if (__gcov_dump)
+        __gcov_dump();
+    _exit(0);
+}

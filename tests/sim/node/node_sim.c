@@ -104,7 +104,8 @@ int node_sim_try_start(struct node_sim *node, struct errmsg *errmsg)
                                            .config = node->config,
                                            .lease_ms = node->lease_ms,
                                            .history_bytes = node->history_bytes,
-                                           .is_member = node->member};
+                                           .is_member = node->member,
+                                           .has_bucket = node->has_bucket};
     node->closed = false;
     assert_int_equal(uv_loop_init(&node->loop), 0);
     assert_int_equal(engine_open(&node->engine, &node->loop, &options, errmsg), 0);

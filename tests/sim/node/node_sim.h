@@ -19,6 +19,7 @@ struct node_sim {
     uint32_t lease_ms;      /* 0 disables leases */
     uint64_t history_bytes; /* 0 disables `watch` */
     bool member;            /* the node belongs to a shard, and starts as a replica */
+    bool has_bucket;        /* the test adds a tier after each start */
     struct sockaddr_un socket;
     /* Valid while the node is running. */
     uv_loop_t loop;

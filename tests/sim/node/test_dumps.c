@@ -169,7 +169,7 @@ static void only_the_dump_that_keeps_most_memory_is_aborted(void **state)
 /* Downloads a snapshot, and returns the expiry time of the key's item, or -1 if there is no such item. */
 static int64_t dumped_expiry_ns(const char *key)
 {
-    struct cli cli = {.command = &(struct command){.name = "dump"}, .loop = &node.loop};
+    struct cli cli = {.command = &(struct command){.name = "dump", .flags = CMD_READ_ONLY}, .loop = &node.loop};
     struct copy copy = {.cli = &cli};
     struct download download = {0};
     struct copy_item item;

@@ -9,6 +9,7 @@
 #include "kvcore/persist/recovery/log_reader.h"
 #include "kvcore/persist/recovery/temp_files.h"
 #include "kvcore/persist/snapshot/snapshot.h"
+#include "kvcore/tree/mutate/apply.h"
 #include "tests/sim/node/members.h"
 #include "tests/sim/node/send_full_sync.h"
 #include "tests/support/disk_sim.h"
@@ -353,6 +354,118 @@ static void a_member_replicates_after_a_full_sync_and_can_become_primary(void **
     members_compare_restart(&f, 1);
 }
 
+/* Returns a disk with a snapshot of several megabytes. Sets *ret_digest to the digest of its tree. */
+static struct disk *make_large_primary(uint64_t *ret_digest)
+{
+    static uint64_t noise[(5 << 19) / sizeof(uint64_t)];
+    struct rng rng = rng_start(__func__);
+    for (size_t i = 0; i < sizeof noise / sizeof *noise; i++)
+        noise[i] = rng_next(&rng);
+
+    struct disk *disk = disk_sim_new(1);
+    struct recovery empty;
+    assert_int_equal(sample_log_recover(disk, &empty), 0);
+    struct effect create = {
+        .kind = EFFECT_CREATE, .version = 1, .dir = ROOT_ID, .name = bytes_of("large"), .mode = S_IFREG};
+    create.id = tree_next_id(empty.tree, empty.tree->root, create.name);
+    create.value = bytes_make(noise, sizeof noise);
+    assert_int_equal(tree_apply(empty.tree, &create), 0);
+    *ret_digest = sample_log_digest(empty.tree);
+
+    struct snapshot *snapshot;
+    int rc = snapshot_start(empty.tree, disk, &(struct snapshot_info){.epoch = 1, .index = NEW_INDEX}, &snapshot);
+    while (rc == 0) {
+        assert_true(snapshot_slice(snapshot, 1 << 20) >= 0);
+        rc = snapshot_write(snapshot);
+    }
+    assert_int_equal(rc, 1);
+    snapshot_end(snapshot);
+    tree_free(empty.tree);
+    return disk;
+}
+
+static void a_full_sync_that_takes_several_writes_needs_all_of_them(void **state)
+{
+    (void)state;
+    uint64_t digest;
+    struct disk *large = make_large_primary(&digest), *old = old_store(), *disk = synced_store(old);
+    struct errmsg errmsg;
+    struct recovery recovery;
+    disk_sim_fail(disk, DISK_SIM_WRITE, 2, -EIO, false);
+    assert_int_equal(send_full_sync(large, disk, 300000), -EIO);
+    assert_false(start_store(disk));
+
+    assert_int_equal(send_full_sync(large, disk, 300000), 0);
+    assert_int_equal(full_sync_install(disk, &errmsg), 0);
+    assert_int_equal(sample_log_recover(disk, &recovery), 0);
+    assert_int_equal(sample_log_digest(recovery.tree), digest);
+
+    tree_free(recovery.tree);
+    disk_free(disk);
+    disk_free(old);
+    disk_free(large);
+}
+
+static void a_full_sync_of_another_index_than_announced_is_rejected(void **state)
+{
+    (void)state;
+    struct full_sync_source source;
+    struct disk *old = old_store(), *disk = synced_store(old);
+    assert_int_equal(full_sync_source_open(primary, &source), 0);
+    source.end.index++;
+    assert_int_equal(send_changed(disk, &source, UINT64_MAX, 0, source.bytes), -EBADMSG);
+    assert_false(start_store(disk));
+    full_sync_source_close(&source);
+    disk_free(disk);
+    disk_free(old);
+}
+
+/* A log reader could not continue from it. */
+static void a_snapshot_at_index_0_is_no_source(void **state)
+{
+    (void)state;
+    struct disk *disk = disk_sim_new(1);
+    struct full_sync_source source;
+    assert_int_equal(sample_log_snapshot(disk, 0), 1);
+    assert_int_equal(full_sync_source_open(disk, &source), -ENOENT);
+    disk_free(disk);
+}
+
+static void count_file(const char *name, void *user)
+{
+    (void)name;
+    ++*(size_t *)user;
+}
+
+static void create_file(struct disk *disk, const char *name)
+{
+    struct disk_file *file;
+    assert_int_equal(disk_open(disk, name, DISK_WRITE | DISK_CREATE, &file), 0);
+    disk_close(file);
+}
+
+static void only_temporary_files_of_kvfs_are_removed(void **state)
+{
+    enum { TEMPORARY = 17 }; /* more than one batch */
+    static const char *const others[] = {"a", "notes.tmp", "snapshot-1.rdb"};
+    (void)state;
+    struct disk *disk = disk_sim_new(1);
+    char name[LOG_NAME_BYTES];
+    size_t count = 0;
+    for (size_t i = 0; i < sizeof others / sizeof *others; i++)
+        create_file(disk, others[i]);
+    for (int i = 0; i < TEMPORARY; i++) {
+        snprintf(name, sizeof name, "copy-%d.tmp", i);
+        create_file(disk, name);
+    }
+
+    temp_files_remove(disk, "");
+
+    assert_int_equal(disk_list(disk, count_file, &count), 0);
+    assert_int_equal(count, sizeof others / sizeof *others);
+    disk_free(disk);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -364,6 +477,10 @@ int main(void)
         cmocka_unit_test(a_copied_directory_does_not_keep_the_id_of_its_node),
         cmocka_unit_test(the_source_is_the_newest_valid_snapshot),
         cmocka_unit_test_teardown(a_member_replicates_after_a_full_sync_and_can_become_primary, end_members),
+        cmocka_unit_test(a_full_sync_that_takes_several_writes_needs_all_of_them),
+        cmocka_unit_test(a_full_sync_of_another_index_than_announced_is_rejected),
+        cmocka_unit_test(a_snapshot_at_index_0_is_no_source),
+        cmocka_unit_test(only_temporary_files_of_kvfs_are_removed),
     };
     node_sim_setup_logging(NULL);
     return cmocka_run_group_tests(tests, make_primary, drop_primary);

@@ -302,6 +302,177 @@ static void a_diverged_log_is_truncated_to_the_common_prefix(void **state)
     assert_true(truncations > 100);
 }
 
+/* --- damaged logs --- */
+
+enum { SHORT_LOG = 12, SEGMENT_RECORDS = 4 };
+
+/* Returns records 1 to SHORT_LOG, in the segments 1, 5 and 9. */
+static struct disk *make_short_log(void)
+{
+    const struct aof_options options = {.segment_bytes = 1 << 20, .epoch = 1};
+    struct disk *disk = disk_sim_new(1);
+    struct aof *aof;
+    assert_int_equal(aof_open(disk, &options, &(struct aof_end){0}, &aof), 0);
+    for (uint64_t i = 1; i <= SHORT_LOG; i++) {
+        assert_int_equal(aof_append(aof, i, sample_log_record(i)), 0);
+        assert_int_equal(aof_write(aof), 0);
+        if (i % SEGMENT_RECORDS == 0 && i < SHORT_LOG)
+            assert_int_equal(aof_rotate(aof), 0);
+    }
+    assert_int_equal(aof_close(aof), 0);
+    return disk;
+}
+
+/* Returns the bytes of a record in the short log. */
+static char *find_record(struct disk *disk, uint64_t index)
+{
+    char name[LOG_NAME_BYTES];
+    size_t len;
+    segment_name(index - (index - 1) % SEGMENT_RECORDS, name);
+    char *bytes = disk_sim_bytes(disk, name, &len);
+    char *record = memmem(bytes, len, sample_log_record(index).data, sample_log_record(index).len);
+    assert_non_null(record);
+    return record;
+}
+
+static void remove_segment(struct disk *disk, uint64_t first_index)
+{
+    char name[LOG_NAME_BYTES];
+    segment_name(first_index, name);
+    assert_int_equal(disk_remove(disk, name), 0);
+}
+
+static uint64_t count_changes(const struct disk *disk)
+{
+    return disk_sim_calls(disk, DISK_SIM_WRITE | DISK_SIM_TRUNCATE | DISK_SIM_RENAME | DISK_SIM_REMOVE);
+}
+
+static void a_log_with_damage_before_the_position_is_left_unchanged(void **state)
+{
+    enum { CORRUPT_RECORD, MISSING_RECORD, MISSING_SEGMENT, SNAPSHOT_AFTER_LOG, CASES };
+    (void)state;
+    for (int i = 0; i < CASES; i++) {
+        struct disk *disk = make_short_log();
+        if (i == CORRUPT_RECORD) {
+            *find_record(disk, 6) ^= 1;
+        } else if (i == MISSING_RECORD) { /* record 7 overwrites record 6 */
+            memcpy(find_record(disk, 6), sample_log_record(7).data, sample_log_record(7).len);
+        } else if (i == MISSING_SEGMENT) {
+            remove_segment(disk, 5);
+        } else {
+            remove_segment(disk, 9);
+            assert_int_equal(sample_log_snapshot(disk, SHORT_LOG), 1);
+        }
+        uint64_t changes = count_changes(disk);
+
+        assert_int_equal(log_truncate(disk, at(i == MISSING_RECORD ? 6 : 10), &errmsg), -ENODATA);
+
+        assert_int_equal(count_changes(disk), changes);
+        disk_free(disk);
+    }
+}
+
+static void corruption_among_the_discarded_records_does_not_prevent_the_truncation(void **state)
+{
+    (void)state;
+    struct disk *disk = make_short_log();
+    struct recovery recovery;
+    size_t len;
+    *find_record(disk, 8) ^= 1;
+
+    assert_int_equal(log_truncate(disk, at(6), &errmsg), 0);
+
+    sample_log_expect_recovered(disk, 6, 6, &recovery);
+    const char *saved = disk_sim_bytes(disk, "cut-00000000000000000007.aof", &len);
+    assert_non_null(saved);
+    for (uint64_t i = 7; i <= SHORT_LOG; i++)
+        assert_int_equal(memmem(saved, len, sample_log_record(i).data, sample_log_record(i).len) != NULL, i != 8);
+    disk_free(disk);
+}
+
+static void a_truncation_after_a_known_record_needs_a_valid_successor(void **state)
+{
+    (void)state;
+    const struct offset_entry none = {0};
+    struct disk *disk = make_short_log(), *empty = disk_sim_new(1);
+    *find_record(disk, 7) ^= 1;
+    uint64_t changes = count_changes(disk);
+
+    assert_int_equal(log_truncate_after(empty, at(6), &none, &errmsg), -ENODATA);
+    assert_int_equal(log_truncate_after(disk, at(6), &none, &errmsg), -ENODATA);
+    assert_int_equal(log_truncate_after(disk, at(SHORT_LOG), &none, &errmsg), -ENODATA);
+    /* Record 9 is of a later epoch than this position, so the log has diverged before it. */
+    assert_int_equal(log_truncate_after(disk, (struct log_end){0, 10}, &none, &errmsg), -ENODATA);
+
+    assert_int_equal(count_changes(disk), changes);
+    disk_free(empty);
+    disk_free(disk);
+}
+
+/* A long tail is saved in several writes. */
+static void a_log_is_truncated_only_if_its_long_tail_is_saved_completely(void **state)
+{
+    enum { LONG_RECORDS = 3 };
+    static const char padding[600000];
+    (void)state;
+    const struct aof_options options = {.segment_bytes = 8 << 20, .epoch = 1};
+    struct disk *disk = make_short_log();
+    struct buf record = {0};
+    struct aof *aof;
+    size_t start, len;
+    assert_int_equal(aof_open(disk, &options, &(struct aof_end){.index = SHORT_LOG}, &aof), 0);
+    for (uint64_t i = SHORT_LOG + 1; i <= SHORT_LOG + LONG_RECORDS; i++) {
+        record.len = 0;
+        assert_int_equal(record_begin(&record, &(struct record_header){.epoch = 1, .index = i}, &start), 0);
+        assert_int_equal(record_end(&record, start, bytes_make(padding, sizeof padding)), 0);
+        assert_int_equal(aof_append(aof, i, buf_bytes(&record)), 0);
+    }
+    assert_int_equal(aof_close(aof), 0);
+
+    disk_sim_fail(disk, DISK_SIM_WRITE, 1, -ENOSPC, false);
+    assert_int_equal(log_truncate(disk, at(6), &errmsg), -ENOSPC);
+    assert_int_equal(end_on(disk).index, SHORT_LOG + LONG_RECORDS);
+
+    assert_int_equal(log_truncate(disk, at(6), &errmsg), 0);
+    assert_int_equal(end_on(disk).index, 6);
+    size_t expected = SEGMENT_HEADER_BYTES + LONG_RECORDS * record.len;
+    for (uint64_t i = 7; i <= SHORT_LOG; i++)
+        expected += sample_log_record(i).len;
+    assert_non_null(disk_sim_bytes(disk, "cut-00000000000000000007.aof", &len));
+    assert_int_equal(len, expected);
+    buf_close(&record);
+    disk_free(disk);
+}
+
+/* The file may have had writes, so it is not removed like one without effects. */
+static void a_corrupt_file_of_an_interrupted_truncation_is_kept(void **state)
+{
+    (void)state;
+    struct disk *disk = make_short_log();
+    char name[LOG_NAME_BYTES];
+    size_t len;
+    *find_record(disk, 9) ^= 1;
+    segment_name(9, name);
+    assert_int_equal(disk_rename(disk, name, "cutting-00000000000000000009.aof"), 0);
+    assert_int_equal(log_truncate_resume(disk, &errmsg), 0);
+    assert_non_null(disk_sim_bytes(disk, "cut-00000000000000000009.aof", &len));
+    disk_free(disk);
+}
+
+static void a_lack_of_file_descriptors_causes_no_full_sync(void **state)
+{
+    (void)state;
+    struct disk *disk = make_short_log();
+    struct log_reader *reader;
+    enum catchup start;
+    struct log_end common;
+    for (uint64_t nth = 1; nth <= 5; nth++) { /* three opens list the segments, and two search them */
+        disk_sim_fail(disk, DISK_SIM_OPEN, nth, -EMFILE, true);
+        assert_int_equal(log_reader_open(disk, at(3), at(SHORT_LOG), NULL, &reader, &start, &common), -EMFILE);
+    }
+    disk_free(disk);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -312,6 +483,12 @@ int main(void)
         cmocka_unit_test(records_without_effects_leave_no_file),
         cmocka_unit_test(a_store_that_cannot_be_rebuilt_up_to_the_position_needs_a_full_sync),
         cmocka_unit_test(a_diverged_log_is_truncated_to_the_common_prefix),
+        cmocka_unit_test(a_log_with_damage_before_the_position_is_left_unchanged),
+        cmocka_unit_test(corruption_among_the_discarded_records_does_not_prevent_the_truncation),
+        cmocka_unit_test(a_truncation_after_a_known_record_needs_a_valid_successor),
+        cmocka_unit_test(a_log_is_truncated_only_if_its_long_tail_is_saved_completely),
+        cmocka_unit_test(a_corrupt_file_of_an_interrupted_truncation_is_kept),
+        cmocka_unit_test(a_lack_of_file_descriptors_causes_no_full_sync),
     };
     node_sim_setup_logging(NULL);
     return cmocka_run_group_tests(tests, sample_log_setup, sample_log_teardown);

@@ -380,6 +380,43 @@ static void the_background_thread_may_prepare_during_a_rotation(void **state)
     disk_free(run.disk);
 }
 
+static struct aof *repaired_aof;
+
+/* The store's thread fails and repairs the log while the background thread is in this call. */
+static int fail_after_repair(struct disk *disk)
+{
+    disk->ops = sim_ops;
+    aof_set_error(repaired_aof, -EIO);
+    assert_int_equal(sample_log_snapshot(disk, aof_appended(repaired_aof)), 1);
+    assert_int_equal(aof_repair(repaired_aof), 0);
+    return -EIO;
+}
+
+static void a_sync_from_before_a_repair_does_not_fail_the_log_again(void **state)
+{
+    (void)state;
+    struct log_run run = {.disk = disk_sim_new(1)};
+    struct recovery recovery = {0};
+    uint64_t index;
+    assert_int_equal(open_run(&run, &recovery), 0);
+    assert_int_equal(aof_append(run.aof, 1, sample_log_record(1)), 0);
+    assert_int_equal(aof_rotate(run.aof), 0);
+    assert_int_equal(aof_append(run.aof, 2, sample_log_record(2)), 0);
+    assert_int_equal(aof_write(run.aof), 0);
+    repaired_aof = run.aof;
+    sim_ops = run.disk->ops;
+    struct disk_ops ops = *sim_ops;
+    ops.sync_names = fail_after_repair;
+    run.disk->ops = &ops;
+
+    assert_int_equal(aof_sync(run.aof, &index), -EIO);
+
+    assert_int_equal(aof_append(run.aof, 3, sample_log_record(3)), 0);
+    assert_int_equal(aof_close(run.aof), 0);
+    sample_log_expect_recovered(run.disk, 3, 3, &recovery);
+    disk_free(run.disk);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -393,6 +430,7 @@ int main(void)
         cmocka_unit_test(records_of_a_failed_sync_are_rewritten_at_the_next_start),
         cmocka_unit_test(power_loss_never_leaves_a_directory_without_a_log),
         cmocka_unit_test(the_background_thread_may_prepare_during_a_rotation),
+        cmocka_unit_test(a_sync_from_before_a_repair_does_not_fail_the_log_again),
     };
     return cmocka_run_group_tests(tests, sample_log_setup, sample_log_teardown);
 }

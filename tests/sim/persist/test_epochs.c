@@ -2,6 +2,7 @@
  * a restart, whether or not data was lost.
  */
 #include "kvcore/base/error.h"
+#include "kvcore/persist/aof/epoch.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_session.h"
 #include "tests/sim/node/node_sim.h"
@@ -432,6 +433,55 @@ static void a_listing_continues_across_a_restart(void **state)
     end();
 }
 
+/* --- the decisions alone --- */
+
+enum { BOOT = 4, LAST_INDEX = 100, SEQUENCE_LIMIT = 5000, INDEX_LIMIT = 9000 };
+
+/* node.conf as a killed process has left it, and a complete log. */
+static const struct nodeconf killed = {.promised_epoch = 3,
+                                       .sequence_limit = SEQUENCE_LIMIT,
+                                       .index_limit = INDEX_LIMIT,
+                                       .last_index = LAST_INDEX,
+                                       .boot_id = BOOT};
+static const struct recovered_state complete = {.epoch = 3, .index = LAST_INDEX, .next_sequence = 50, .boot_id = BOOT};
+
+static void a_log_that_ends_before_node_conf_has_lost_writes_even_without_a_reboot(void **state)
+{
+    (void)state;
+    struct nodeconf conf = killed;
+    struct recovered_state found = complete;
+    assert_true(epoch_plan_member(&conf, &found, 1));
+    found.index--;
+    assert_false(epoch_plan_member(&conf, &found, 1));
+}
+
+static void an_earlier_loss_makes_the_next_epoch_skip_the_reservations(void **state)
+{
+    (void)state;
+    for (int is_standalone = 0; is_standalone <= 1; is_standalone++) {
+        struct nodeconf conf = killed;
+        conf.lost_writes = true;
+        uint64_t index =
+            is_standalone ? epoch_plan(&conf, &complete, 1) : epoch_plan_promotion(&conf, &complete, 4, false, 1);
+        assert_int_equal(index, INDEX_LIMIT + 1);
+        assert_int_equal(conf.first_sequence, SEQUENCE_LIMIT);
+        assert_false(conf.lost_writes);
+    }
+}
+
+static void a_store_without_reservations_skips_ids_and_indexes(void **state)
+{
+    enum { RANDOM = 777 };
+    (void)state;
+    struct nodeconf old_release = {0}, installed = {.installed = true};
+    assert_int_equal(epoch_plan(&old_release, &complete, RANDOM), LAST_INDEX + EPOCH_INDEXES + 1);
+    assert_int_equal(old_release.first_sequence, complete.next_sequence + EPOCH_SEQUENCES);
+
+    /* The source of a full sync may issue any number of ids, so no fixed distance is enough. */
+    assert_int_equal(epoch_plan(&installed, &complete, RANDOM), LAST_INDEX + RANDOM + 1);
+    assert_int_equal(installed.first_sequence, complete.next_sequence + RANDOM);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -449,6 +499,9 @@ int main(void)
         cmocka_unit_test_teardown(a_new_epoch_starts_on_a_full_disk, clean),
         cmocka_unit_test_teardown(a_watch_from_a_lost_index_fails, clean),
         cmocka_unit_test_teardown(a_listing_continues_across_a_restart, clean),
+        cmocka_unit_test(a_log_that_ends_before_node_conf_has_lost_writes_even_without_a_reboot),
+        cmocka_unit_test(an_earlier_loss_makes_the_next_epoch_skip_the_reservations),
+        cmocka_unit_test(a_store_without_reservations_skips_ids_and_indexes),
     };
     return cmocka_run_group_tests_name("epochs", tests, node_sim_setup_logging, NULL);
 }

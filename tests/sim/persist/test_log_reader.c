@@ -7,6 +7,7 @@
 #include "kvcore/persist/aof/record.h"
 #include "kvcore/persist/recovery/log_reader.h"
 #include "kvcore/persist/recovery/recovery.h"
+#include "kvcore/persist/snapshot/snapshot.h"
 #include "tests/sim/persist/log_model.h"
 #include "tests/support/disk_sim.h"
 #include "tests/support/sample_log.h"
@@ -752,6 +753,81 @@ static void recovery_reports_the_epoch_of_the_last_record(void **state)
     disk_free(disk);
 }
 
+static void a_failed_read_of_a_part_is_repeated_at_the_same_offset(void **state)
+{
+    enum { PART_BYTES = 30000 };
+    static const char padding[2 * PART_BYTES];
+    (void)state;
+    struct disk *disk = disk_sim_new(1);
+    struct aof *aof = open_log_of(disk, 1 << 20);
+    struct buf record = {0}, out = {0};
+    int64_t offset;
+    append(aof, 1, 1);
+    put_record(&record, 2, bytes_make(padding, sizeof padding));
+    assert_int_equal(aof_append(aof, 2, buf_bytes(&record)), 0);
+    assert_int_equal(aof_write(aof), 0);
+    struct log_reader *reader = open_continuing(disk, NULL, at(1), at(2));
+    assert_int_equal(log_reader_read_parts(reader, 2, PART_BYTES, &out, &offset), 0);
+
+    while (log_reader_index(reader) < 2) {
+        size_t before = out.len;
+        disk_sim_fail(disk, DISK_SIM_READ, 1, -EIO, false);
+        assert_int_equal(log_reader_read_parts(reader, 2, PART_BYTES, &out, &offset), -EIO);
+        assert_int_equal(log_reader_read_parts(reader, 2, PART_BYTES, &out, &offset), 0);
+        assert_int_equal(offset, before);
+    }
+
+    assert_true(bytes_equal(buf_bytes(&out), buf_bytes(&record)));
+    log_reader_close(reader);
+    buf_close(&record);
+    buf_close(&out);
+    aof_close(aof);
+    disk_free(disk);
+}
+
+static void a_gap_within_an_epoch_is_not_replicated(void **state)
+{
+    (void)state;
+    struct disk *disk = disk_sim_new(1);
+    struct aof *aof = open_log_of(disk, 1 << 20);
+    struct buf out = {0};
+    uint64_t index;
+    append(aof, 1, 2);
+    assert_int_equal(aof_append(aof, 3, sample_log_record(4)), 0);
+    assert_int_equal(aof_write(aof), 0);
+    struct log_reader *reader = open_continuing(disk, NULL, at(1), at(2));
+
+    assert_int_equal(read_next(reader, 4, 1 << 20), 2);
+    assert_true(log_reader_read(reader, 4, 1 << 20, &out, &index) < 0);
+
+    log_reader_close(reader);
+    buf_close(&out);
+    aof_close(aof);
+    disk_free(disk);
+}
+
+static void only_a_valid_snapshot_that_the_replica_can_contain_is_a_common_record(void **state)
+{
+    (void)state;
+    const struct log_end ours = {2, 30}, of_older_epoch = {0, 25};
+    struct disk *disk = disk_sim_new(1);
+    struct aof *aof = log_after_snapshot(disk, 20);
+    struct log_reader *reader;
+    char name[LOG_NAME_BYTES];
+    size_t len;
+    assert_int_equal(open_reader(disk, at(25), ours, &reader), CATCHUP_TRUNCATE);
+    assert_int_equal(open_reader(disk, of_older_epoch, ours, &reader), CATCHUP_FULL_SYNC);
+
+    /* This replica has the primary's epoch, and yet cannot have its first record. */
+    assert_int_equal(open_reader(disk, (struct log_end){2, 25}, ours, &reader), CATCHUP_FULL_SYNC);
+
+    snapshot_name(20, name);
+    disk_sim_bytes(disk, name, &len)[0] ^= 1;
+    assert_int_equal(open_reader(disk, at(25), ours, &reader), CATCHUP_FULL_SYNC);
+    aof_close(aof);
+    disk_free(disk);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -775,6 +851,9 @@ int main(void)
         cmocka_unit_test(a_diverged_log_is_truncated_to_the_common_prefix),
         cmocka_unit_test(a_replica_is_not_truncated_without_a_later_epoch),
         cmocka_unit_test(recovery_reports_the_epoch_of_the_last_record),
+        cmocka_unit_test(a_failed_read_of_a_part_is_repeated_at_the_same_offset),
+        cmocka_unit_test(a_gap_within_an_epoch_is_not_replicated),
+        cmocka_unit_test(only_a_valid_snapshot_that_the_replica_can_contain_is_a_common_record),
     };
     return cmocka_run_group_tests(tests, sample_log_setup, sample_log_teardown);
 }

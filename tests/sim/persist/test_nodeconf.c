@@ -94,7 +94,7 @@ static void corruption_and_newer_formats_are_rejected(void **state)
         assert_int_equal(nodeconf_load(disk, &found, &errmsg), -EBADMSG);
         bytes[bit / 8] ^= (char)(1 << bit % 8);
     }
-    put_u32(bytes + 8, NODECONF_VERSION + 1);
+    put_u32(bytes + 8, NODECONF_EXTENTS_VERSION + 1);
     put_u32(bytes + len - 4, crc32c(0, bytes, len - 4));
     assert_int_equal(nodeconf_load(disk, &found, &errmsg), KV_VERSION);
     assert_non_null(strstr(errmsg.text, "newer"));
@@ -158,6 +158,60 @@ static void format_1_has_no_reservations(void **state)
     disk_free(disk);
 }
 
+static void a_valid_checksum_does_not_excuse_a_wrong_version_or_length(void **state)
+{
+    (void)state;
+    for (uint32_t version = 0; version <= 1; version++) {
+        struct disk *disk = disk_sim_new(1);
+        struct nodeconf found;
+        size_t len;
+        assert_int_equal(save(disk, 1, 0), 0);
+        char *bytes = disk_sim_bytes(disk, NODECONF_NAME, &len);
+        put_u32(bytes + 8, version);
+        put_u32(bytes + len - 4, crc32c(0, bytes, len - 4));
+        assert_int_equal(nodeconf_load(disk, &found, &errmsg), -EBADMSG);
+        assert_non_null(strstr(errmsg.text, "node.conf is damaged"));
+        disk_free(disk);
+    }
+}
+
+static void an_empty_file_is_corrupt_and_an_unreadable_one_is_not(void **state)
+{
+    (void)state;
+    struct disk *disk = disk_sim_new(1);
+    struct disk_file *file;
+    struct nodeconf found;
+    assert_int_equal(disk_open(disk, NODECONF_NAME, DISK_WRITE | DISK_CREATE, &file), 0);
+    disk_close(file);
+    assert_int_equal(nodeconf_load(disk, &found, &errmsg), -EBADMSG);
+
+    disk_sim_fail(disk, DISK_SIM_READ, 1, -EIO, false);
+    assert_int_equal(nodeconf_load(disk, &found, &errmsg), -EIO);
+    assert_non_null(strstr(errmsg.text, "cannot read node.conf"));
+    disk_free(disk);
+}
+
+static void a_save_fails_if_a_full_disk_rejects_the_overwrite_too(void **state)
+{
+    (void)state;
+    struct disk *disk = disk_sim_new(1);
+    assert_int_equal(save(disk, 1, 0), 0);
+    disk_sim_fail(disk, DISK_SIM_WRITE, 1, -ENOSPC, true);
+    assert_int_equal(save(disk, 2, 0), -ENOSPC);
+    disk_free(disk);
+}
+
+static void a_copy_stays_a_copy_when_it_is_saved(void **state)
+{
+    (void)state;
+    struct disk *disk = disk_sim_new(1);
+    struct nodeconf found;
+    assert_int_equal(nodeconf_save(disk, &(struct nodeconf){.node_id = 1, .is_copy = true}), 0);
+    assert_int_equal(nodeconf_load(disk, &found, &errmsg), 0);
+    assert_true(found.is_copy);
+    disk_free(disk);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -168,6 +222,10 @@ int main(void)
         cmocka_unit_test(all_fields_round_trip),
         cmocka_unit_test(a_copied_file_is_detected),
         cmocka_unit_test(format_1_has_no_reservations),
+        cmocka_unit_test(a_valid_checksum_does_not_excuse_a_wrong_version_or_length),
+        cmocka_unit_test(an_empty_file_is_corrupt_and_an_unreadable_one_is_not),
+        cmocka_unit_test(a_save_fails_if_a_full_disk_rejects_the_overwrite_too),
+        cmocka_unit_test(a_copy_stays_a_copy_when_it_is_saved),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -2,7 +2,9 @@
  * of the corruption. It must never crash or return wrong data.
  */
 #include "kvcore/base/container_of.h"
+#include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/varint.h"
 #include "kvcore/persist/aof/aof.h"
 #include "kvcore/persist/aof/segment_reader.h"
 #include "kvcore/persist/recovery/recovery_plan.h"
@@ -520,6 +522,106 @@ static void replay_starts_in_the_segment_after_the_snapshot(void **state)
     assert_int_equal(recovery_plan_first_segment(segments, 0, 7), 0);
 }
 
+static void expect_error(struct disk *disk, int rc, const char *part)
+{
+    struct recovery recovery;
+    assert_int_equal(sample_log_recover(disk, &recovery), rc);
+    if (!strstr(sample_log_errmsg.text, part))
+        fail_msg("expected '%s', got: %s", part, sample_log_errmsg.text);
+}
+
+/* Appends and writes record RECORDS + 1, without a sync. */
+static void append_record(struct aof *aof, const struct effect *effect, struct bytes result)
+{
+    struct buf record = {0};
+    size_t start;
+    assert_int_equal(record_begin(&record, &(struct record_header){.epoch = 1, .index = RECORDS + 1}, &start), 0);
+    if (effect)
+        assert_int_equal(record_add(&record, start, effect), 0);
+    assert_int_equal(record_end(&record, start, result), 0);
+    assert_int_equal(aof_append(aof, RECORDS + 1, buf_bytes(&record)), 0);
+    assert_int_equal(aof_write(aof), 0);
+    buf_close(&record);
+}
+
+/* No sync marker covers the record, but its checksum shows that it was written completely. */
+static void a_record_that_does_not_fit_the_tree_is_not_taken_for_a_torn_end(void **state)
+{
+    (void)state;
+    struct disk *disk = make_log();
+    struct aof *aof = reopen_log(disk);
+    append_record(aof, &(struct effect){.kind = EFFECT_SET, .id = 123456789, .value = bytes_of("x")}, bytes_of(""));
+    expect_error(disk, -EBADMSG, "record 25 has a valid checksum, but is inconsistent with the preceding data");
+    aof_close(aof);
+    disk_free(disk);
+}
+
+static void a_sync_marker_counts_after_any_number_of_fake_records(void **state)
+{
+    (void)state;
+    static char value[16384];
+    struct disk *disk = make_log();
+    struct aof *aof = reopen_log(disk);
+    uint64_t index = 0, synced;
+    for (size_t at = 0; at < sizeof value; at += 16) {
+        put_u32(value + at + 4, sizeof value / 4);
+        value[at + 8] = FRAME_RECORD;
+    }
+    assert_int_equal(aof_rotate(aof), 0);
+    append_record(aof, NULL, bytes_make(value, sizeof value));
+    assert_int_equal(recover_with_hole(disk, RECORDS + 1, 1000, 1, &index), 0);
+    assert_int_equal(index, RECORDS);
+
+    assert_int_equal(aof_sync(aof, &synced), 0);
+    assert_int_equal(aof_write(aof), 0);
+    assert_int_equal(recover_with_hole(disk, RECORDS + 1, 1000, 1, &index), -EBADMSG);
+    aof_close(aof);
+    disk_free(disk);
+}
+
+static void a_segment_under_another_name_is_rejected_with_the_reason(void **state)
+{
+    (void)state;
+    struct disk *disk = make_log();
+    char from[LOG_NAME_BYTES], overlapping[LOG_NAME_BYTES], previous[LOG_NAME_BYTES];
+    segment_name(13, from);
+    segment_name(10, overlapping);
+    segment_name(7, previous);
+    assert_int_equal(disk_rename(disk, from, overlapping), 0);
+    expect_error(disk, -EBADMSG, "it should start at record 13, not at 10");
+    assert_int_equal(disk_rename(disk, overlapping, previous), 0);
+    expect_error(disk, -EBADMSG, "its header belongs to the segment that starts at record 13");
+    disk_free(disk);
+}
+
+/* The segment is the last one, so it would be truncated if it counted as torn. */
+static void a_segment_of_a_newer_format_is_not_taken_for_a_torn_end(void **state)
+{
+    enum { AT_VERSION = 8, AT_CRC = SEGMENT_HEADER_BYTES - 4 };
+    (void)state;
+    struct disk *disk = make_log();
+    struct layout layout;
+    size_t len;
+    read_layout(disk, SEGMENTS - 1, &layout);
+    char *header = disk_sim_bytes(disk, layout.name, &len);
+    put_u32(header + AT_VERSION, SEGMENT_VERSION + 1);
+    put_u32(header + AT_CRC, crc32c(0, header, AT_CRC));
+    expect_error(disk, KV_VERSION, "was written by a newer kvfs");
+    disk_free(disk);
+}
+
+static void a_corrupt_snapshot_without_a_log_is_not_an_empty_store(void **state)
+{
+    (void)state;
+    struct disk *disk = disk_sim_new(1);
+    char name[LOG_NAME_BYTES];
+    assert_int_equal(sample_log_snapshot(disk, 8), 1);
+    snapshot_name(8, name);
+    flip(disk, name, 60);
+    expect_error(disk, -EBADMSG, "There is no other valid snapshot, and no log");
+    disk_free(disk);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -539,6 +641,11 @@ int main(void)
         cmocka_unit_test(an_empty_directory_is_an_empty_tree),
         cmocka_unit_test(an_invalid_record_that_no_sync_marker_covers_is_torn),
         cmocka_unit_test(replay_starts_in_the_segment_after_the_snapshot),
+        cmocka_unit_test(a_record_that_does_not_fit_the_tree_is_not_taken_for_a_torn_end),
+        cmocka_unit_test(a_sync_marker_counts_after_any_number_of_fake_records),
+        cmocka_unit_test(a_segment_under_another_name_is_rejected_with_the_reason),
+        cmocka_unit_test(a_segment_of_a_newer_format_is_not_taken_for_a_torn_end),
+        cmocka_unit_test(a_corrupt_snapshot_without_a_log_is_not_an_empty_store),
     };
     return cmocka_run_group_tests(tests, sample_log_setup, sample_log_teardown);
 }

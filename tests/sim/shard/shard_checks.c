@@ -60,7 +60,7 @@ void sim_check_commit(int at)
 
 void sim_check_truncation(int at, uint32_t common)
 {
-    const struct record *known = sim_record_at(sim.nodes[at].knows_committed);
+    const struct sim_record *known = sim_record_at(sim.nodes[at].knows_committed);
     if (!sim_holds(common, sim.nodes[at].knows_committed) && !sim.is_forced)
         sim_fail("n%d discards the committed record (%" PRIu64 ", %" PRIu64 ")", at, known->epoch, known->index);
     sim.nodes[at].knows_committed = sim_common(sim.nodes[at].knows_committed, common);
@@ -70,7 +70,7 @@ void sim_check_truncation(int at, uint32_t common)
 void sim_check_step_down(int at)
 {
     const struct node *node = &sim.nodes[at];
-    const struct record *written = sim_record_at(sim_record_at(sim.top)->last_write);
+    const struct sim_record *written = sim_record_at(sim_record_at(sim.top)->last_write);
     if (node->member.file.state != DISK_OUTDATED)
         return;
     if (written->author == at && written->epoch == node->member.shard.epoch)
@@ -80,7 +80,7 @@ void sim_check_step_down(int at)
 
 void sim_expose(uint32_t record, const char *how)
 {
-    const struct record *exposed = sim_record_at(record);
+    const struct sim_record *exposed = sim_record_at(record);
     if (sim_holds(sim.top, record) || exposed->epoch < sim.unclean_epoch) /* a deposed primary may reply late */
         return;
     if (!sim_holds(record, sim.top))

@@ -6,7 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { EVENTS_MAX = 1 << 16, RECORDS_MAX = 1 << 14, MEMBERSHIPS_MAX = 1 << 12, BYTES_MAX = 1 << 26 };
+enum { EVENTS_MAX = 1 << 16, MEMBERSHIPS_MAX = 1 << 12, BYTES_MAX = 1 << 26 };
 
 struct sim sim;
 
@@ -23,7 +23,7 @@ enum { ADDRESSES = 26 };
 static char addresses[ADDRESSES][3];
 static int owners[ADDRESSES]; /* a node's endpoint, NOWHERE or ANOTHER_STORE */
 
-static struct record records[RECORDS_MAX];
+static struct sim_record records[RECORDS_MAX];
 static struct member_status statuses[MEMBERSHIPS_MAX];
 static char kept_bytes[BYTES_MAX];
 static uint32_t record_count, status_count;
@@ -240,9 +240,9 @@ void sim_move(int at, bool is_reused)
 
 /* --- logs --- */
 
-const struct record *sim_record_at(uint32_t record) { return &records[record]; }
+const struct sim_record *sim_record_at(uint32_t record) { return &records[record]; }
 
-uint32_t sim_add_record(struct record record)
+uint32_t sim_add_record(struct sim_record record)
 {
     CHECK(record_count < RECORDS_MAX);
     uint32_t added = record_count++, before = added - 1;

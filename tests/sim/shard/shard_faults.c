@@ -47,8 +47,10 @@ void sim_end_process(int endpoint, bool has_power, int64_t start_ms)
     if (!process->alive)
         return;
     sim_trace("* %c%d %s", endpoint < NODES ? 'n' : 's', endpoint % NODES, has_power ? "is killed" : "loses power");
-    if (endpoint < NODES)
+    if (endpoint < NODES) {
         sim_disk_interrupt(endpoint);
+        sim_tier_close(endpoint);
+    }
     if (endpoint < NODES && has_power)
         sim_links_close(endpoint);
     *process =

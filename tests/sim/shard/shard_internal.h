@@ -34,6 +34,7 @@ enum {
     HORIZON_MS = 60000, /* longer than any run */
     WAITS_MAX = CLIENTS * 4,
     CALLS_MAX = 64,
+    RECORDS_MAX = 1 << 14,
     RESERVED_RECORDS = 500, /* a disk with less space counts as full, as if a snapshot did not fit */
     FAR_MS_MAX = 400,       /* the maximum one-way latency */
 };
@@ -44,7 +45,7 @@ enum {
 
 /* All logs are paths in one tree of records, so testing whether one log contains another is a walk towards the root. A
  * record is identified by its number, which increases along each path. */
-struct record {
+struct sim_record {
     uint32_t parent, last_write; /* record numbers; the last write may be this record */
     uint64_t epoch, index;
     int author;          /* the node that wrote the record */
@@ -270,7 +271,7 @@ extern struct sim {
     enum shard_bug bug;
     bool traces, faults_ended;
     int node_count, sentinel_count;
-    bool has_clone;
+    bool has_clone, has_bucket;
     bool has_members;                   /* the setting `members`; sentinel i then runs on the machine of node i */
     unsigned generations[NODES];        /* how often an empty node has replaced the one at this endpoint */
     unsigned link_bytes_per_ms[NODES];  /* the rate at which a replica receives records; 0 for no limit */
@@ -353,9 +354,9 @@ int sim_endpoint_at(const char *address);
 void sim_swap_addresses(int a, int b);
 void sim_move(int at, bool is_reused);
 
-const struct record *sim_record_at(uint32_t record);
+const struct sim_record *sim_record_at(uint32_t record);
 /* Sets the record's index and last_write, and returns its number. */
-uint32_t sim_add_record(struct record record);
+uint32_t sim_add_record(struct sim_record record);
 /* Returns the record at `index` in the log that ends with `tail`. */
 uint32_t sim_up_to(uint32_t tail, uint64_t index);
 /* Returns the last record that both logs contain. */
@@ -396,6 +397,9 @@ bool sim_node_serves(int at);
 uint64_t sim_synced_index(int at);
 /* Appends a record at the primary, and returns its number. */
 uint32_t sim_node_append(int at, uint32_t client, uint32_t op, unsigned sessions);
+/* The same in two steps, for the records of a store. Only the second calls the member. */
+uint32_t sim_node_add_record(int at);
+void sim_node_send_log(int at);
 /* Returns the content of a STATUS_REPLY, valid until the next call, or NULL if the connection was refused. */
 const struct member_status *sim_status_in(const struct message *message);
 
@@ -483,6 +487,18 @@ void sim_run_members_check(void);
 /* Runs until the members have stopped promising a lease that the fault phase has stretched. */
 void sim_end_stretch(void);
 void sim_run_outage_check(void);
+
+/* --- shard_tiers.c and shard_bucket_checks.c (shard_bucket.h) --- */
+
+/* Gives the shard a bucket. Without `has_faults`, only a script injects faults into it. */
+void sim_tiers_open(bool has_faults);
+void sim_tiers_close(void);
+/* Call every millisecond. */
+void sim_tiers_tick(void);
+/* Call after the epoch's first record, and when the node steps down or ends. Both do nothing without a bucket. */
+void sim_tier_start_epoch(int at);
+void sim_tier_close(int at);
+void sim_run_bucket_check(void);
 
 /* --- shard_bugs.c --- */
 

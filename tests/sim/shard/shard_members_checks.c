@@ -60,7 +60,7 @@ static void replica_returns_over_a_limited_link(void)
     const struct shard *shard = &primary->member.shard;
     for (int64_t end_ms = sim.now_ms + JOIN_MS; is_running() && (!is_in_sync(at) || shard->committed < last);) {
         const struct shard_member *proposed = shard_config_find(&shard->proposed, sim_id_of(at));
-        const struct record *oldest = sim_record_at(sim_up_to(primary->disk.tail, shard->committed + 1));
+        const struct sim_record *oldest = sim_record_at(sim_up_to(primary->disk.tail, shard->committed + 1));
         if (!is_in_sync(at) && !(shard->proposed.version && proposed && proposed->in_sync))
             last = shard->tail.index;
         if (oldest->index > shard->committed && sim.now_ms - oldest->written_ms > WRITE_WAIT_MS)

@@ -42,13 +42,13 @@ static void add_record(int at, uint32_t client, uint32_t op, unsigned sessions)
 {
     struct node *node = &sim.nodes[at];
     node->disk.tail = sim_add_record(
-        (struct record){.parent = node->disk.tail,
-                        .epoch = node->member.shard.epoch,
-                        .author = at,
-                        .client = client,
-                        .op = op,
-                        .sessions = sessions,
-                        .bytes = client && sim_maybe(sim.large_writes) ? sim_below(sim.large_bytes) : 0});
+        (struct sim_record){.parent = node->disk.tail,
+                            .epoch = node->member.shard.epoch,
+                            .author = at,
+                            .client = client,
+                            .op = op,
+                            .sessions = sessions,
+                            .bytes = client && sim_maybe(sim.large_writes) ? sim_below(sim.large_bytes) : 0});
     node->applied_index = sim_record_at(node->disk.tail)->index;
     node->wants_sync |= client && sim.is_durability_synced;
     if (client)
@@ -61,11 +61,22 @@ static void report_log(int at)
     member_advance_log(&node->member, sim_record_at(node->disk.tail)->index, sim_synced_index(at), sim_clock_ms(at));
 }
 
+uint32_t sim_node_add_record(int at)
+{
+    add_record(at, 0, 0, sim_record_at(sim.nodes[at].disk.tail)->sessions);
+    return sim.nodes[at].disk.tail;
+}
+
+void sim_node_send_log(int at)
+{
+    report_log(at);
+    sim_links_send(at);
+}
+
 uint32_t sim_node_append(int at, uint32_t client, uint32_t op, unsigned sessions)
 {
     add_record(at, client, op, sessions);
-    report_log(at);
-    sim_links_send(at);
+    sim_node_send_log(at);
     return sim.nodes[at].disk.tail;
 }
 
@@ -81,6 +92,7 @@ static int become_primary(struct member_host *host, bool lost, uint64_t *ret_ind
     sim_check_primary(at);
     add_record(at, 0, 0, sim_leases_begin(at, lost));
     *ret_index = sim_record_at(node->disk.tail)->index;
+    sim_tier_start_epoch(at);
     sim_operator_on_primary(at);
     sim.has_renewed |= node->member.identity.has_taken_over;
     return 0;
@@ -91,6 +103,8 @@ static void step_down(struct member_host *host)
     sim_trace("n%d steps down", endpoint_of(host));
     sim_check_step_down(endpoint_of(host));
     sim_requests_redirect(endpoint_of(host));
+    if (!sim_has_bug(SHARD_REPLICA_KEEPS_TIER))
+        sim_tier_close(endpoint_of(host));
 }
 
 static void membership_changed(struct member_host *host)
@@ -380,6 +394,8 @@ static void on_disk_done(int at, uint32_t job)
 
 void sim_node_flush(int at)
 {
+    if (sim.bug == SHARD_NO_BUG) /* an injected bug must be reported as a violation, and not abort the process */
+        shard_check_invariants(&sim.nodes[at].member.shard, SHARD_CHECK_ALL);
     sim_disk_begin_jobs(at);
     sim_check_commit(at);
     sim_requests_release(at);

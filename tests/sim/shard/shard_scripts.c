@@ -1,7 +1,7 @@
 /* Scripted fault phases, for sequences that random faults produce only once in many thousand runs. Each script starts
  * with a healthy shard of three nodes whose primary is n0, and the usual recovery phase follows it.
  */
-#include "tests/sim/shard/shard_internal.h"
+#include "tests/sim/shard/shard_bucket.h"
 
 /* Advances the time until the condition holds, which must happen within the fault phase. */
 #define AWAIT(condition)                                                                                               \
@@ -294,6 +294,53 @@ static void lose_primary_during_hang(void)
     AWAIT(sim.written_ms > restart_ms);
 }
 
+/* --- with a bucket --- */
+
+static void fill_bucket(void)
+{
+    sim_tiers_open(false);
+    await_writes();
+    AWAIT(sim_bucket_count() >= 10 && sim_sentinels_agree());
+}
+
+/* The former primary lists the bucket again and again, while the next one uploads. */
+static void isolate_listing_primary(void)
+{
+    fill_bucket();
+    int64_t isolation_ms = sim.now_ms + sim.mount_lease_ms + 2000;
+    sim_tiers_plan_isolation(isolation_ms);
+    pass(isolation_ms - sim.now_ms);
+    sim.nodes[0].wants_sync = true;
+    for (int i = 0; i < 30; i++) {
+        sim_tiers_skip(TIER_LISTING_PERIOD_MS);
+        pass(100);
+    }
+}
+
+/* The uploads take effect after the next primary's first listing. */
+static void kill_uploading_primary(void)
+{
+    fill_bucket();
+    sim_bucket_hang(0, sim.now_ms + 4000);
+    pass(1000);
+    kill_node(0);
+    pass(3000);
+}
+
+/* No replica receives the primary's last extents. The next primary lists their objects before its first commit. */
+static void kill_primary_ahead_of_replicas(void)
+{
+    fill_bucket();
+    for (int round = 0; round < 2; round++) {
+        int primary = sim_primary();
+        for (int at = 0; at < sim.node_count; at++)
+            sim.transfer_until_ms[at] = sim.now_ms + 2500;
+        pass(400);
+        sim_end_process(primary, true, sim.now_ms + 2000);
+        pass(3500);
+    }
+}
+
 const struct shard_script shard_scripts[] = {
     {"a new member disconnects before its admission", 0, disconnect_before_admission, SHARD_NO_BUG, false},
     {"the primary reboots after a failed promotion", 0, restart_after_failed_promotion, SHARD_NO_BUG, false},
@@ -312,5 +359,9 @@ const struct shard_script shard_scripts[] = {
     {"the link between the two in-sync members breaks", 3, cut_link_at_minimum, SHARD_NO_BUG, true},
     {"the primary's machine dies while another reboots", 3, lose_primary_during_reboot, SHARD_NO_BUG, true},
     {"the primary's machine dies while another hangs", 3, lose_primary_during_hang, SHARD_NO_BUG, true},
+    {"an isolated primary keeps listing the bucket", 3, isolate_listing_primary, SHARD_LISTS_UNLEASED, true},
+    {"the primary is killed during its uploads", 3, kill_uploading_primary, SHARD_LISTS_ONCE, true},
+    {"the primary is killed before its extents are committed", 3, kill_primary_ahead_of_replicas,
+     SHARD_SKIPS_FIRST_COMMIT, true},
     {0},
 };

@@ -366,6 +366,14 @@ static void on_caller(struct sentinel *sentinel, const struct message *message)
     }
 }
 
+static void check_invariants(const struct sentinel *sentinel)
+{
+    monitor_check_invariants(&sentinel->monitor, NULL);
+
+    /* This bug corrupts a vote directly, and must be detected by its effect on the shard. */
+    paxos_check_invariants(sentinel->paxos, sim_has_bug(SHARD_BREAKS_PROMISE) ? PAXOS_CHECK_CHEAP : PAXOS_CHECK_ALL);
+}
+
 void sim_on_sentinel(int endpoint, const struct message *message)
 {
     struct sentinel *sentinel = sentinel_at(endpoint);
@@ -387,6 +395,7 @@ void sim_on_sentinel(int endpoint, const struct message *message)
         on_status_reply(sentinel, message);
     else
         on_caller(sentinel, message);
+    check_invariants(sentinel);
     if (disk_sim_is_off(sentinel->disk))
         sim_crash(endpoint, false);
 }

@@ -103,6 +103,8 @@ void sim_advance_1ms(void)
     struct message message;
     if (sim.now_ms % POLL_MS == 0 && sim.sentinel_count)
         sim_sentinels_replace();
+    if (sim.has_bucket && !has_failed())
+        sim_tiers_tick();
     for (unsigned count = 0; !has_failed() && sim_next(&message); count++) {
         deliver(&message);
         if (count == EVENTS_PER_MS_MAX)
@@ -170,7 +172,7 @@ static void bootstrap_shard(void)
     }
     quorum_set_default(&membership, sim.min_in_sync);
     sim.membership = sim_intern(&membership);
-    sim.top = sim_add_record((struct record){.epoch = 1});
+    sim.top = sim_add_record((struct sim_record){.epoch = 1});
     for (int i = 0; i < sim.node_count; i++) {
         uint32_t priority = ranks ? 50 * (1 + sim_below(3)) : SHARD_PRIORITY_DEFAULT;
         sim.nodes[i].disk =
@@ -285,15 +287,21 @@ void shard_sim_run(uint64_t seed, enum shard_bug bug, bool traces, struct shard_
     bootstrap_shard();
     if (!sim.sentinel_count && sim_maybe(300))
         sim.nodes[0].min_in_sync = 1 + sim_below(3);
+    if (shard_seed_has_bucket(seed))
+        sim_tiers_open(true);
     start_all();
     if (sim.has_members && sim_maybe(500))
         sim.load_ms = sim_below(LOAD_MS_MAX);
     run_fault_phase(profile);
     if (!has_failed())
         run_recovery_phase();
-    if (!has_failed() && are_default)
+    if (!has_failed() && sim.has_bucket)
+        sim_run_bucket_check();
+    else if (!has_failed() && are_default)
         sim_run_failover_check(profile);
     ret_result->counts.virtual_ms = (uint64_t)sim.now_ms;
+    if (sim.has_bucket)
+        sim_tiers_close();
     sim_sentinels_close();
 }
 
@@ -319,5 +327,9 @@ void shard_sim_run_script(const struct shard_script *script, uint64_t seed, enum
     sim_operator_begin();
     script->run();
     run_recovery_phase();
+    if (sim.has_bucket) {
+        sim_run_bucket_check();
+        sim_tiers_close();
+    }
     sim_sentinels_close();
 }

@@ -16,6 +16,9 @@
  * limited links, the removal and replacement of members (shard_members.c), rollbacks (shard_members_checks.c), and the
  * time that a node takes to load its data (shard_outage_checks.c).
  *
+ * The seeds from SHARD_BUCKET_SEED up to twice that number add a real store and tier to each primary, and a bucket
+ * (shard_bucket.h). A check of the bucket then replaces the third phase.
+ *
  * Invariants, checked after each step (shard_checks.c):
  *
  * - An epoch has one primary, which starts only when no other primary has a lease.
@@ -26,11 +29,12 @@
  *   every machine of the in-sync set has rebooted or been restored, or if no acknowledged write is lost.
  * - No node truncates a record that it has seen committed, and no old disk image is elected.
  * - With `members`, only an unclean failover shrinks the in-sync set below min-in-sync, and no removed member returns.
+ *
+ * Without an injected bug, each step of a node also ends with shard_check_invariants, which aborts the process.
  */
 #ifndef KV_TESTS_SIM_SHARD_SHARD_SIM_H
 #define KV_TESTS_SIM_SHARD_SHARD_SIM_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 /* Injected bugs. Each omits one rule of the protocol, either in a model or by altering the input of the real code, and
@@ -107,6 +111,16 @@
     X(KEEPS_SHORT_LEASE, "members", 100123, "the lease keeps lapsing while all members are slow")                      \
     X(OUTWAITS_STRETCH, "members", 100243, "a replica waits a quarter longer than a stretched lease requires")         \
     X(HIDES_DIVERGENCE, "rollbacks", 102732, "the health check passes beside a diverged member")                       \
+    X(DELETES_UNCOMMITTED, "bucket", 1000000011, "an object is deleted before its release is committed")               \
+    X(SKIPS_FIRST_COMMIT, "bucket", 0, "a new primary deletes before its first commit")                                \
+    X(LISTS_UNLEASED, "bucket", 0, "a former primary ignores its lease and the owner")                                 \
+    X(REUSES_OBJECT_IDS, "bucket", 1000000012, "each primary starts with the same object id")                          \
+    X(IGNORES_UPLOAD_ERROR, "bucket", 1000000024, "a failed upload replaces the bytes in memory")                      \
+    X(KEEPS_GARBAGE, "bucket", 1000000000, "a listing ignores the objects without a reference")                        \
+    X(LISTS_ONCE, "bucket", 0, "a new primary omits the second listing")                                               \
+    X(OWNER_LACKS_EPOCH, "bucket", 1000000000, "the owner does not record the primary's epoch")                        \
+    X(REPLICA_CLAIMS, "bucket", 1000000000, "a replica makes itself the owner")                                        \
+    X(REPLICA_KEEPS_TIER, "bucket", 1000000001, "a primary keeps its tier after it has stepped down")                  \
     X(GETS_LOCALLY, "register", 5, "a sentinel serves a get from its own vote")                                        \
     X(BREAKS_PROMISE, "register", 4, "an acceptor accepts a lower ballot than it has promised")                        \
     X(VOTES_UNSYNCED, "register", 148, "an acceptor replies before its vote is on disk")                               \
@@ -136,7 +150,9 @@ enum {
     SHARD_PROFILES
 };
 
-enum { SHARD_MEMBERS_SEED = 100000 };
+enum { SHARD_MEMBERS_SEED = 100000, SHARD_BUCKET_SEED = 1000000000 };
+
+static inline bool shard_seed_has_bucket(uint64_t seed) { return seed / SHARD_BUCKET_SEED == 1; }
 
 struct shard_counts {
     uint64_t virtual_ms, faults;
@@ -146,6 +162,8 @@ struct shard_counts {
     uint64_t images, divergences; /* disks restored or cloned; replicas that diverged and needed the operator */
     uint64_t removals, new_members, joins, rollbacks; /* with `members`; joins are those over a limited link */
     uint64_t writes, reads, cached_reads;
+    uint64_t uploads, fetches, deletions;
+    uint64_t late_calls; /* requests for objects that took effect after their epoch */
     uint64_t single_failures, slowest_recovery_ms;
 };
 

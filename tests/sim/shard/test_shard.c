@@ -1,16 +1,17 @@
-/* Tests of replication. The first three simulate whole shards (shard_sim.h): the real code must pass every seed, and
+/* Tests of replication. The first four simulate whole shards (shard_sim.h): the real code must pass every seed, and
  * each injected bug must be detected. The others give a single member input that the simulator does not produce.
  */
 #include "replica/sync/shard.h"
 #include "tests/sim/shard/shard_sim.h"
 #include "tests/support/rng.h"
+#include "tests/support/shard_fixture.h"
 
 #include <setjmp.h>
 #include <stdarg.h>
 
 #include <cmocka.h>
 
-enum { CORRECT_SEEDS = 200, SCRIPT_SEEDS = 3, BUG_SEEDS = 3000 };
+enum { CORRECT_SEEDS = 200, BUCKET_SEEDS = 160, SCRIPT_SEEDS = 3, BUG_SEEDS = 3000 };
 
 static void a_shard_loses_and_duplicates_no_write(void **state)
 {
@@ -23,6 +24,25 @@ static void a_shard_loses_and_duplicates_no_write(void **state)
         if (result.violation[0])
             fail_msg("seed %llu: %s", (unsigned long long)seed, result.violation);
     }
+}
+
+static void a_shard_with_a_bucket_loses_and_leaks_no_object(void **state)
+{
+    struct rng rng = rng_start("test_shard");
+    struct shard_result result;
+    uint64_t fetches = 0, deletions = 0, late_calls = 0;
+    (void)state;
+
+    uint64_t first = SHARD_BUCKET_SEED + rng_below(&rng, SHARD_BUCKET_SEED / 2);
+    for (uint64_t seed = first; seed < first + rng_seed_count(BUCKET_SEEDS); seed++) {
+        shard_sim_run(seed, SHARD_NO_BUG, false, &result);
+        if (result.violation[0])
+            fail_msg("seed %llu: %s", (unsigned long long)seed, result.violation);
+        fetches += result.counts.fetches;
+        deletions += result.counts.deletions;
+        late_calls += result.counts.late_calls;
+    }
+    assert_true(fetches && deletions && late_calls);
 }
 
 static void a_shard_recovers_from_each_script(void **state)
@@ -73,30 +93,6 @@ static void every_injected_bug_is_detected(void **state)
     }
 }
 
-enum { SELF = 1, OTHER = 2, THIRD = 3, START_MS = 1000, FIRST_INDEX = 11 };
-
-#define ACK(id, index, beat)                                                                                           \
-    (&(struct shard_peer){.node = id, .incarnation = 1, .matched = index, .heartbeat_ms = beat})
-
-/* Makes member 1 the primary of epoch 1, before it has written the epoch's first record. Member 2 is in sync. */
-static void start_primary(struct shard *shard)
-{
-    const struct shard_times times = {SHARD_LEASE_MS, SHARD_TIMEOUT_MS};
-    const struct shard_config config = {
-        .version = 1, .epoch = 1, .primary = SELF, .count = 2, .members = {{SELF, 1, true}, {OTHER, 1, true}}};
-    struct shard_actions actions = {0};
-    shard_init(shard, &times, SELF, 1, 0, (struct log_position){0, FIRST_INDEX - 1}, FIRST_INDEX - 1, START_MS);
-    shard_set_config(shard, &config, START_MS, &actions);
-    assert_true(actions.become_primary);
-}
-
-static void begin_epoch(struct shard *shard)
-{
-    struct shard_actions actions = {0};
-    start_primary(shard);
-    shard_set_first_index(shard, FIRST_INDEX, START_MS, &actions);
-}
-
 static void an_impossible_acknowledgement_changes_nothing(void **state)
 {
     const struct shard_peer impossible[] = {
@@ -106,6 +102,7 @@ static void an_impossible_acknowledgement_changes_nothing(void **state)
         {.node = OTHER, .incarnation = 0, .matched = FIRST_INDEX, .heartbeat_ms = START_MS},
         {.node = SELF, .incarnation = 1, .matched = FIRST_INDEX, .heartbeat_ms = START_MS},
         {.node = 0, .incarnation = 1, .matched = FIRST_INDEX, .heartbeat_ms = START_MS},
+        {.node = OTHER, .incarnation = 1, .matched = FIRST_INDEX, .heartbeat_ms = START_MS, .lease_ms = -1},
     };
     struct shard shard;
     (void)state;
@@ -277,7 +274,7 @@ static void a_primary_that_cannot_remove_a_member_stops_renewing_its_lease(void 
     shard_handle_ack(&shard, 1, ACK(THIRD, FIRST_INDEX, late_ms - 1), late_ms - 1, &actions);
     assert_int_equal(shard_heartbeat_ms(&shard, late_ms - 1), late_ms - 1);
     assert_int_equal(shard_heartbeat_ms(&shard, late_ms), 0);
-    shard_init(&other, &times, OTHER, 1, 0, shard.tail, 0, START_MS);
+    shard_init(&other, &times, OTHER, 1, shard.tail.epoch, shard.tail, 0, START_MS);
     shard_set_config(&other, &shard.config, START_MS, &actions);
     assert_true(shard_accept_append(&other, 1, 0, late_ms, &actions));
     assert_true(shard_promise(&other, 2, late_ms, &actions));
@@ -758,6 +755,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_shard_loses_and_duplicates_no_write),
+        cmocka_unit_test(a_shard_with_a_bucket_loses_and_leaks_no_object),
         cmocka_unit_test(a_shard_recovers_from_each_script),
         cmocka_unit_test(every_injected_bug_is_detected),
         cmocka_unit_test(an_impossible_acknowledgement_changes_nothing),

@@ -3,6 +3,7 @@
  */
 #include "kvcore/base/error.h"
 #include "kvcore/locks/locks.h"
+#include "kvcore/locks/locks_invariants.h"
 #include "tests/support/rng.h"
 
 #include <setjmp.h>
@@ -47,6 +48,7 @@ static int setup(void **state)
 static int teardown(void **state)
 {
     (void)state;
+    locks_check_invariants(&f.locks);
     for (size_t i = 0; i <= MANY; i++)
         locks_cancel_all(&f.locks, &f.lockers[i]);
     for (size_t i = 0; i <= MANY; i++)
@@ -188,6 +190,7 @@ static void no_locks_conflict_and_no_request_waits_without_a_reason(void **state
             request->arrival = 0;
             locks_cancel(&f.locks, &request->wait);
         }
+        locks_check_invariants(&f.locks);
         list_held();
         for (size_t i = 0; i < f.held_count; i++)
             assert_false(is_blocked(f.held[i].inode, &f.held[i].spec));
@@ -265,11 +268,13 @@ static void abandoned_locks_conflict_until_they_are_purged(void **state)
     struct lock_spec all = record(1, 0, 0, UINT64_MAX, false);
     assert_int_equal(acquire(&f.requests[0], 1, all), 1);
     locks_abandon(&f.locks, &f.lockers[0], 5);
+    locks_check_invariants(&f.locks);
     list_held();
     assert_true(f.locks.held == 25 && f.lockers[0].count == 0 && f.held_count == 0);
     assert_null(locks_test(&f.locks, 1, &all)->locker);
     locks_purge(&f.locks, 24);
     assert_true(f.locks.held == 1 && f.grants == 0);
+    locks_check_invariants(&f.locks);
     locks_purge(&f.locks, 24);
     assert_true(f.grants == 1 && !locks_has_abandoned(&f.locks));
 }

@@ -1,6 +1,7 @@
 /* Tests the turns of sessions at mapped files, by examples and against the rule under random requests. */
 #include "kvcore/base/error.h"
 #include "kvcore/locks/locks.h"
+#include "kvcore/locks/locks_invariants.h"
 #include "tests/support/rng.h"
 
 #include <setjmp.h>
@@ -57,6 +58,7 @@ static int setup(void **state)
 static int teardown(void **state)
 {
     (void)state;
+    locks_check_invariants(&f.locks);
     for (size_t i = 0; i < SESSIONS; i++)
         locks_cancel_all(&f.locks, &f.lockers[i]);
     for (size_t i = 0; i < SESSIONS; i++)
@@ -74,6 +76,7 @@ static int request(size_t session, size_t owner, uint64_t byte, bool shared, enu
         &f.lockers[session], owner, byte, byte, LOCK_POSIX, shared, (uint32_t)owner + 1, turn, f.shares_index[session]};
     *process = (struct process){.wait.on_granted = on_granted, .inode = f.inode};
     process->result = locks_acquire(&f.locks, f.inode, &spec, waits ? &process->wait : NULL);
+    locks_check_invariants(&f.locks);
     return process->result;
 }
 
@@ -96,6 +99,7 @@ static void unlock(size_t session, size_t owner)
 {
     const struct lock_spec spec = {&f.lockers[session], owner, .last = UINT64_MAX, .kind = LOCK_POSIX};
     assert_int_equal(locks_release(&f.locks, f.inode, &spec), 0);
+    locks_check_invariants(&f.locks);
 }
 
 static void other_sessions_are_excluded_only_from_a_mapped_file(void **state)
@@ -242,6 +246,7 @@ static void two_files_in_opposite_order_are_a_deadlock(void **state)
 static void check_rule(void)
 {
     size_t holders[FILES + 1] = {0};
+    locks_check_invariants(&f.locks);
     for (uint64_t inode = 1; inode <= FILES; inode++) {
         for (size_t session = 0; session < SESSIONS; session++)
             holders[inode] += locks_is_held_by(&f.locks, inode, &f.lockers[session]);

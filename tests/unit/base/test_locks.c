@@ -4,6 +4,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/locks/locks.h"
+#include "kvcore/locks/locks_invariants.h"
 #include "tests/support/rng.h"
 
 #include <fcntl.h>
@@ -35,6 +36,7 @@ static int setup(void **state)
 static int teardown(void **state)
 {
     (void)state;
+    locks_check_invariants(&locks);
     for (int i = 0; i < SESSIONS; i++)
         locks_drop_all(&locks, &lockers[i]);
     locks_close(&locks);
@@ -91,6 +93,7 @@ static void random_ranges_match_a_per_byte_model(void **state)
             for (unsigned j = 0; j < BYTES; j++)
                 runs += has[i][j] && (j == 0 || has[i][j - 1] != has[i][j]);
         assert_int_equal(locks.held, runs);
+        locks_check_invariants(&locks);
     }
 }
 
@@ -163,6 +166,7 @@ static struct result run_on_kvfs(unsigned owner, pid_t const *pids, const struct
         result.error =
             command->type == F_UNLCK ? locks_release(&locks, 7, &spec) : locks_acquire(&locks, 7, &spec, NULL);
     }
+    locks_check_invariants(&locks);
     return result;
 }
 
@@ -232,12 +236,25 @@ static int setup_queue(void **state)
     return setup(state);
 }
 
-static int acquire(uint64_t inode, struct lock_spec spec, unsigned owner)
+/* Checking a large table after every step would take quadratic time, so only teardown checks that. */
+static void check_if_small(void)
 {
-    return locks_acquire(&locks, inode, &spec, owner < OWNERS ? &waits[owner] : NULL);
+    if (locks.held <= OWNERS * BYTES)
+        locks_check_invariants(&locks);
 }
 
-static void release(uint64_t inode, struct lock_spec spec) { assert_int_equal(locks_release(&locks, inode, &spec), 0); }
+static int acquire(uint64_t inode, struct lock_spec spec, unsigned owner)
+{
+    int rc = locks_acquire(&locks, inode, &spec, owner < OWNERS ? &waits[owner] : NULL);
+    check_if_small();
+    return rc;
+}
+
+static void release(uint64_t inode, struct lock_spec spec)
+{
+    assert_int_equal(locks_release(&locks, inode, &spec), 0);
+    check_if_small();
+}
 
 /* The store tests each grant against its table of expired locks. Both tables count their owners from 1. */
 static void a_lock_in_another_table_hides_no_conflict(void **state)

@@ -44,11 +44,12 @@ static void put_number(const char *name, uint64_t number)
     put(name, text);
 }
 
-/* Mocks a 16 GiB machine with `taken` bytes in use, on which this process uses 100 MiB. */
+/* Mocks a 16 GiB machine with `taken` bytes in use. It has 300 MiB of reclaimable slab; this process uses 100 MiB. */
 static void put_machine(const char *mounts, const char *groups, uint64_t taken)
 {
     char text[256];
-    snprintf(text, sizeof text, "MemTotal:       16777216 kB\nMemFree:  5 kB\nMemAvailable:   %llu kB\n",
+    snprintf(text, sizeof text,
+             "MemTotal:       16777216 kB\nMemFree:  5 kB\nMemAvailable:   %llu kB\nSReclaimable:  307200 kB\n",
              (unsigned long long)(16777216 - taken / 1024));
     put("proc/meminfo", text);
     snprintf(text, sizeof text, "99999 %llu 300 2 0 500 0\n", 100 * MB / (uint64_t)sysconf(_SC_PAGESIZE));
@@ -131,6 +132,36 @@ static void other_processes_in_the_cgroup_count_without_page_cache(void **state)
     assert_int_equal(budget.data_bytes, memory_share((1000 - (800 - 300 - 100)) * MB));
 }
 
+static void reclaimable_slab_does_not_count_in_cgroup_v2(void **state)
+{
+    (void)state;
+    put_machine(CGROUP2_MOUNT, "0::/pod\n", 0);
+    put_number("sys/fs/cgroup/pod/memory.max", 1000 * MB);
+    put_number("sys/fs/cgroup/pod/memory.current", 800 * MB);
+    put("sys/fs/cgroup/pod/memory.stat", "slab_reclaimable 209715200\nslab_unreclaimable 52428800\nslab 262144000\n");
+    read_budget(0);
+    assert_int_equal(budget.data_bytes, memory_share((1000 - (800 - 200 - 100)) * MB));
+}
+
+static void kernel_memory_does_not_count_in_cgroup_v1_up_to_the_reclaimable_slab(void **state)
+{
+    (void)state;
+    put_machine("36 32 0:33 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n", "4:memory:/pod\n", 0);
+    put_number("sys/fs/cgroup/memory/pod/memory.limit_in_bytes", 1000 * MB);
+    put_number("sys/fs/cgroup/memory/pod/memory.usage_in_bytes", 800 * MB);
+    put("sys/fs/cgroup/memory/pod/memory.stat", "total_inactive_file 104857600\n");
+    read_budget(0);
+    assert_int_equal(budget.data_bytes, memory_share((1000 - (800 - 100 - 100)) * MB));
+
+    put_number("sys/fs/cgroup/memory/pod/memory.kmem.usage_in_bytes", 200 * MB);
+    read_budget(0);
+    assert_int_equal(budget.data_bytes, memory_share((1000 - (800 - 100 - 200 - 100)) * MB));
+
+    put_number("sys/fs/cgroup/memory/pod/memory.kmem.usage_in_bytes", 500 * MB);
+    read_budget(0);
+    assert_int_equal(budget.data_bytes, memory_share((1000 - (800 - 100 - 300 - 100)) * MB));
+}
+
 static void cgroup_v1_limit_is_found_inside_a_container(void **state)
 {
     (void)state;
@@ -187,6 +218,9 @@ int main(void)
         cmocka_unit_test_setup_teardown(other_processes_shrink_the_budget_but_not_below_current_use, setup, teardown),
         cmocka_unit_test_setup_teardown(lowest_cgroup_limit_applies_and_is_reread, setup, teardown),
         cmocka_unit_test_setup_teardown(other_processes_in_the_cgroup_count_without_page_cache, setup, teardown),
+        cmocka_unit_test_setup_teardown(reclaimable_slab_does_not_count_in_cgroup_v2, setup, teardown),
+        cmocka_unit_test_setup_teardown(kernel_memory_does_not_count_in_cgroup_v1_up_to_the_reclaimable_slab, setup,
+                                        teardown),
         cmocka_unit_test_setup_teardown(cgroup_v1_limit_is_found_inside_a_container, setup, teardown),
         cmocka_unit_test(share_is_monotonic_for_small_limits),
         cmocka_unit_test(the_default_maxmemory_and_all_allowances_fit_into_the_limit),

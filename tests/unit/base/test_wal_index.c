@@ -259,6 +259,24 @@ static void a_checkpoint_after_a_publication_is_not_refused(void **state)
     assert_false(wal_index_take_refusal(&f.index, WAL_READER_0));
 }
 
+static void a_lost_lock_on_the_database_keeps_its_mode(void **state)
+{
+    (void)state;
+    enum { FIRST = 0x40000002, LAST = FIRST + 509 };
+    assert_true(wal_index_shows_exclusive_mode(wal_index_encode_mode(FIRST, LAST, false), LAST));
+    assert_false(wal_index_shows_exclusive_mode(wal_index_encode_mode(FIRST, LAST, true), LAST));
+    assert_false(wal_index_shows_exclusive_mode(FIRST - 2, UINT64_MAX));
+    assert_int_equal(wal_index_encode_mode(120, 120, false), 120);
+}
+
+static void a_reset_ends_with_the_in_use_lock_on_three_bytes(void **state)
+{
+    (void)state;
+    assert_true(wal_index_is_reset(WAL_IN_USE, 3));
+    assert_false(wal_index_is_reset(WAL_IN_USE, PAGE_BYTES));
+    assert_false(wal_index_is_reset(WAL_IN_USE | WAL_WRITE, 3));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -274,6 +292,8 @@ int main(void)
         cmocka_unit_test_setup(an_exclusive_lock_on_the_database_guards_the_whole_index, setup),
         cmocka_unit_test_setup(a_checkpoint_beside_an_unpublished_header_is_refused_once, setup),
         cmocka_unit_test_setup(a_checkpoint_after_a_publication_is_not_refused, setup),
+        cmocka_unit_test(a_lost_lock_on_the_database_keeps_its_mode),
+        cmocka_unit_test(a_reset_ends_with_the_in_use_lock_on_three_bytes),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

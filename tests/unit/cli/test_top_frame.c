@@ -77,14 +77,14 @@ static void a_small_terminal_shows_the_problems_first(void **state)
     json_decref(status);
 }
 
-static void only_a_pipe_gets_the_consequences_of_a_finding(void **state)
+static void a_frame_omits_the_consequences_of_a_finding(void **state)
 {
     (void)state;
     json_t *status = json_pack("{s:[{s:s,s:s},{s:s,s:b,s:s,s:s}]}", "findings", "kind", "hosts-down", "text", "first",
                                "level", "danger", "active", true, "cause", "hosts-down", "text", "second");
     struct buf piped = render(status, 80, 0), terminal = render(status, 80, 24);
-    assert_non_null(strstr(piped.data, "first\n  danger"));
-    assert_non_null(strstr(piped.data, "  second\n"));
+    assert_non_null(strstr(piped.data, "first"));
+    assert_null(strstr(piped.data, "second"));
     assert_null(strstr(terminal.data, "second"));
     buf_close(&piped);
     buf_close(&terminal);
@@ -94,7 +94,7 @@ static void only_a_pipe_gets_the_consequences_of_a_finding(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(only_a_pipe_gets_the_consequences_of_a_finding),
+        cmocka_unit_test(a_frame_omits_the_consequences_of_a_finding),
         cmocka_unit_test(a_frame_fits_any_terminal_and_is_only_text),
         cmocka_unit_test(a_small_terminal_shows_the_problems_first),
     };

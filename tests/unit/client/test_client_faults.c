@@ -82,6 +82,27 @@ static void fail_fast_retries_after_a_closed_connection(void **state)
     assert_int_equal(call.error, 0);
 }
 
+/* A node that joins a shard rejects `hello` until it is accepted, and then closes all connections. */
+static void fail_fast_retries_a_closed_connection_after_a_long_wait(void **state)
+{
+    struct fixture *f = *state;
+    struct call call;
+    struct address address = mock_server_address(&f->server);
+    f->server.hello_error = KV_LOADING;
+    client_begin(f, &address, 0, true);
+    call_start(f, &call, KV_OP_GET, 5);
+    run_until(f, f->server.hellos == 3);
+
+    f->server.hello_error = 0;
+    f->server.hello_closes = 1;
+    run_until(f, f->server.count == 1 || call.completions);
+    assert_false(call.completions);
+
+    mock_reply(&f->server.requests[0]);
+    run_until(f, call.completions);
+    assert_int_equal(call.error, 0);
+}
+
 static void fail_fast_fails_calls_when_every_connection_is_closed(void **state)
 {
     struct fixture *f = *state;
@@ -514,6 +535,7 @@ int main(void)
         TEST_FRESH(connection_attempts_back_off),
         TEST_FRESH(fail_fast_fails_calls_when_the_connection_is_refused),
         TEST_FRESH(fail_fast_retries_after_a_closed_connection),
+        TEST_FRESH(fail_fast_retries_a_closed_connection_after_a_long_wait),
         TEST_FRESH(fail_fast_fails_calls_when_every_connection_is_closed),
         TEST_FRESH(fail_fast_reports_a_missing_socket),
         TEST_FRESH(interrupted_write_is_uncertain_if_it_was_ever_sent),

@@ -6,6 +6,7 @@
 #include "kvcore/store/lifecycle.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_session.h"
+#include "tests/support/store_invariants.h"
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -23,6 +24,7 @@ static struct {
     struct coherence coherence;
     struct session client, mount, other_mount;
     struct kv_reply reply;
+    unsigned request_count;
 } f;
 
 static int64_t real_ns(struct clock *clock)
@@ -36,6 +38,7 @@ static int64_t mono_ms(struct clock *clock) { return real_ns(clock) / 1000000; }
 static int setup(void **state)
 {
     (void)state;
+    f.request_count = 0;
     f.clock = (struct clock){real_ns, mono_ms};
     f.now_ms = 1000000;
     const struct store_options options = {.memory_bytes_max = UINT64_MAX, .root_mode = 0755, .clock = &f.clock};
@@ -67,6 +70,9 @@ static int teardown(void **state)
 static bool waits(struct session *session, struct kv_request request)
 {
     struct store_outcome outcome = store_execute(&f.store, session, &request, &f.reply);
+    /* A check walks all leases, and some tests have very many. */
+    if (++f.request_count < 1000 || f.request_count % 4096 == 0)
+        store_check_tables(&f.store);
     assert_int_equal(f.reply.error, 0);
     return outcome.recalls;
 }
@@ -128,7 +134,7 @@ static unsigned acknowledge(struct session *mount)
     return take_replies();
 }
 
-#define TEST(name) static void name(void **state __attribute__((unused)))
+#define TEST(name) static void name(void **)
 
 static void cache_two_files(const char *feature)
 {

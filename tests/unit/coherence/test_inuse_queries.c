@@ -100,8 +100,8 @@ static void batch_completes_when_every_queried_client_has_replied_or_left(void *
             break;
         case 1:
         case 2:
-            assert_int_equal(inuse_queries_add(&queries, (model->sealed + 1) * 1000 + model->ids[model->sealed + 1], 5),
-                             0);
+            assert_int_equal(
+                inuse_queries_add(&queries, (model->sealed + 1) * 1000 + model->ids[model->sealed + 1], 5, 0), 0);
             model->ids[model->sealed + 1]++;
             break;
         case 3:
@@ -134,8 +134,8 @@ static void batch_times_out_on_an_unresponsive_client(void **state)
     struct inuse_client unresponsive = {0};
     inuse_queries_init(&queries);
     inuse_queries_join(&queries, &unresponsive);
-    assert_int_equal(inuse_queries_add(&queries, 7, 100), 0);
-    assert_int_equal(inuse_queries_add(&queries, 8, 100), 0);
+    assert_int_equal(inuse_queries_add(&queries, 7, 100, 0), 0);
+    assert_int_equal(inuse_queries_add(&queries, 8, 100, 0), 0);
     assert_non_null(inuse_queries_seal(&queries, 1000));
     assert_int_equal(queries.bytes, 200);
     assert_null(inuse_queries_next_done(&queries, 1000 + INUSE_TIMEOUT_LEASES * LEASE_MS - 1, LEASE_MS));
@@ -150,7 +150,7 @@ static void batch_times_out_on_an_unresponsive_client(void **state)
 static size_t fill_batch(struct inuse_queries *queries)
 {
     do
-        assert_int_equal(inuse_queries_add(queries, 7, 1 << 20), 0);
+        assert_int_equal(inuse_queries_add(queries, 7, 1 << 20, 0), 0);
     while (!inuse_queries_is_full(queries));
     return inuse_batch_count(inuse_queries_seal(queries, 0));
 }
@@ -171,7 +171,7 @@ static void batches_grow_with_the_number_of_mounts_up_to_a_limit(void **state)
         assert_int_equal(fill_batch(&queries), cases[i].mebibytes);
     }
     for (size_t count = 1; count <= INUSE_BATCH_INODES_MAX; count++) {
-        assert_int_equal(inuse_queries_add(&queries, count, 1), 0);
+        assert_int_equal(inuse_queries_add(&queries, count, 1, 0), 0);
         assert_true(inuse_queries_is_full(&queries) == (count == INUSE_BATCH_INODES_MAX));
     }
     inuse_queries_close(&queries);

@@ -6,6 +6,7 @@
 #include "kvcore/engine/apply.h"
 #include "kvcore/engine/writer/record_builder.h"
 #include "kvcore/engine/writer/session_log.h"
+#include "kvcore/locks/wal_index.h"
 #include "kvcore/os/host_id.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/store/exec/exec.h"
@@ -15,6 +16,7 @@
 #include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/role_change.h"
+#include "tests/support/store_invariants.h"
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -186,6 +188,7 @@ static void fail_over(unsigned flags)
 static int run(struct session *session, struct kv_request request)
 {
     f.outcome = store_execute(&f.primary->store, session ? session : &f.primary->writer, &request, &f.reply);
+    store_check_tables(&f.primary->store);
     return f.reply.error;
 }
 
@@ -645,8 +648,6 @@ static void writes_to_cached_inodes_wait_after_random_renames_and_links(void **s
     assert_true(undelayed_writes > 200);
 }
 
-#define IN_SHARD(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
-
 static void the_union_with_an_unbounded_scope_is_unbounded(void **state)
 {
     (void)state;
@@ -655,6 +656,217 @@ static void the_union_with_an_unbounded_scope_is_unbounded(void **state)
     lease_scope_add_all(&scope, &(struct lease_scope){.bounded = false});
     assert_true(lease_scope_has(&scope, ROOT_ID));
 }
+
+/* --- turns at a mapped file --- */
+
+enum { TRUSTING_WAIT = LOCK_TURN_WAIT | LOCK_TURN_TRUSTS_MEMORY };
+
+static int set_mapped(const char *value, uint64_t options)
+{
+    return run(NULL, (struct kv_request){.op = KV_OP_SETXATTR,
+                                         .options = options,
+                                         .inode = key("a/x"),
+                                         .name = bytes_of(XATTR_MAPPED),
+                                         .value = bytes_of(value)});
+}
+
+static struct session *mount_of_mapped_file(void)
+{
+    struct session *mount = mount_of_a();
+    assert_int_equal(set_mapped("1", KV_OPT_NX), 0);
+    return mount;
+}
+
+/* Returns a request for a POSIX lock on one byte of a/x. */
+static struct kv_request turn_request(uint32_t mode, uint64_t options, uint64_t offset)
+{
+    return (struct kv_request){.op = KV_OP_LOCK,
+                               .options = options | KV_OPT_TURN | KV_OPT_KIND | KV_OPT_OFFSET | KV_OPT_LENGTH,
+                               .inode = key("a/x"),
+                               .name = bytes_of("posix"),
+                               .mode = mode,
+                               .offset = offset,
+                               .length = 1};
+}
+
+static int take_turn(struct session *session, uint32_t mode, uint64_t options, uint64_t offset)
+{
+    int rc = run(session, turn_request(mode, options, offset));
+    assert_null(f.outcome.deferred);
+    return rc;
+}
+
+static struct deferred *await_turn(struct session *session, uint32_t mode, uint64_t options, uint64_t offset)
+{
+    assert_int_equal(run(session, turn_request(mode, options | KV_OPT_WAIT, offset)), 0);
+    assert_non_null(f.outcome.deferred);
+    return f.outcome.deferred;
+}
+
+static int result_of(struct deferred *deferred)
+{
+    assert_true(deferred->ready);
+    deferred_build_reply(deferred, &f.reply);
+    deferred_drop(deferred);
+    return f.reply.error;
+}
+
+static int unlock_all(struct session *session, uint32_t mode)
+{
+    return run(session, (struct kv_request){.op = KV_OP_UNLOCK,
+                                            .options = KV_OPT_KIND | (mode ? KV_OPT_TURN : 0),
+                                            .inode = key("a/x"),
+                                            .name = bytes_of("posix"),
+                                            .mode = mode});
+}
+
+static void session_without_the_turn_learns_which_mount_has_it(void **state)
+{
+    (void)state;
+    struct session *mount = mount_of_mapped_file();
+    session_set_mount(mount, bytes_of("host\n:/mnt"));
+    assert_int_equal(take_turn(mount, LOCK_TURN_CHECK, KV_OPT_SHARED, 0), 0);
+    assert_int_equal(take_turn(NULL, LOCK_TURN_CHECK, KV_OPT_SHARED, 1), -EBUSY);
+    assert_non_null(strstr(f.reply.text, "host?:/mnt uses the file"));
+
+    await_turn(NULL, LOCK_TURN_WAIT, KV_OPT_SHARED, 1);
+    struct kv_request of_new_owner = turn_request(LOCK_TURN_CHECK, KV_OPT_SHARED | KV_OPT_OWNER, 0);
+    of_new_owner.owner = 7;
+    assert_int_equal(run(mount, of_new_owner), -EBUSY);
+    assert_non_null(strstr(f.reply.text, "another host is waiting"));
+}
+
+static void turns_end_when_a_user_unmaps_the_file(void **state)
+{
+    (void)state;
+    assert_int_equal(take_turn(mount_of_mapped_file(), LOCK_TURN_CHECK, KV_OPT_SHARED, 0), 0);
+    struct deferred *waiting = await_turn(NULL, LOCK_TURN_WAIT, KV_OPT_SHARED, 1);
+    assert_int_equal(set_mapped("2", 0), -EINVAL);
+    assert_int_equal(set_mapped("0", KV_OPT_NX), -EEXIST);
+    assert_false(waiting->ready);
+
+    assert_int_equal(set_mapped("0", 0), 0);
+    assert_int_equal(result_of(waiting), 0);
+}
+
+static void hosts_share_an_index_with_the_magic_unless_a_user_has_mapped_it(void **state)
+{
+    (void)state;
+    const uint64_t options = KV_OPT_SHARED | KV_OPT_SHARES_INDEX;
+    struct session *mount = mount_of_mapped_file();
+    assert_int_equal(take_turn(mount, LOCK_TURN_CHECK, options, 128), 0);
+    assert_int_equal(take_turn(NULL, LOCK_TURN_CHECK, options, 128), -EBUSY);
+
+    char head[WAL_HEAD_BYTES] = {0};
+    const struct wal_write magic = wal_index_make_magic();
+    memcpy(head + magic.offset, magic.data.data, magic.data.len);
+    const struct kv_request write = {.op = KV_OP_WRITE, .inode = key("a/x"), .value = bytes_make(head, sizeof head)};
+    assert_int_equal(run(mount, write), 0);
+    assert_int_equal(take_turn(NULL, LOCK_TURN_CHECK, options, 128), 0);
+
+    assert_int_equal(unlock_all(NULL, 0), 0);
+    assert_int_equal(set_mapped("1", 0), 0);
+    assert_int_equal(take_turn(NULL, LOCK_TURN_CHECK, options, 128), -EBUSY);
+}
+
+static void memory_is_trusted_only_after_a_clean_end_of_the_turn(void **state)
+{
+    (void)state;
+    struct session *mount = mount_of_mapped_file();
+    assert_int_equal(take_turn(NULL, TRUSTING_WAIT, KV_OPT_SHARED, 0), -ENOLCK);
+
+    assert_int_equal(take_turn(mount, LOCK_TURN_CHECK, 0, 0), 0);
+    assert_int_equal(unlock_all(mount, 0), 0);
+    assert_int_equal(take_turn(mount, TRUSTING_WAIT, KV_OPT_SHARED, 0), 0);
+
+    struct deferred *waiting = await_turn(NULL, LOCK_TURN_WAIT, KV_OPT_SHARED, 1);
+    assert_int_equal(unlock_all(mount, LOCK_TURN_IS_STALE), 0);
+    assert_int_equal(result_of(waiting), -ENOLCK);
+    assert_int_equal(take_turn(NULL, TRUSTING_WAIT, KV_OPT_SHARED, 0), -ENOLCK);
+}
+
+/* The mount that has the turn does not return after the failover. */
+static void lose_holder_of_turn(void)
+{
+    assert_int_equal(take_turn(mount_of_mapped_file(), LOCK_TURN_CHECK, 0, 0), 0);
+    fail_over(CLEAN_FAILOVER);
+}
+
+static void shared_request_fails_if_the_holder_of_the_turn_never_reclaims(void **state)
+{
+    (void)state;
+    lose_holder_of_turn();
+    struct deferred *shared = await_turn(NULL, LOCK_TURN_WAIT, KV_OPT_SHARED, 1);
+    struct deferred *exclusive = await_turn(NULL, LOCK_TURN_WAIT, 0, 2);
+    struct deferred *of_older_client = await_turn(NULL, LOCK_TURN_NONE, KV_OPT_SHARED, 3);
+
+    advance_ms(LEASE_MS);
+    assert_int_equal(result_of(shared), -ENOLCK);
+    assert_int_equal(result_of(exclusive), 0);
+    assert_int_equal(result_of(of_older_client), 0);
+}
+
+/* Two mounts have locks from before the file was mapped, and only one of them reclaims. Returns that one. */
+static struct session *reclaim_beside_lost_mount(void)
+{
+    assert_int_equal(lock_byte(mount_of_a(), KV_OPT_SHARED, 0), 0);
+    assert_int_equal(lock_byte(hello(0), KV_OPT_SHARED, 5), 0);
+    assert_int_equal(set_mapped("1", KV_OPT_NX), 0);
+    fail_over(CLEAN_FAILOVER);
+
+    f.now_ms += LEASE_MS / 2;
+    struct session *mount = hello(f.key);
+    assert_int_equal(lock_byte(mount, KV_OPT_SHARED | KV_OPT_RECLAIM, 5), 0);
+    claim(mount, 0);
+    return mount;
+}
+
+static void session_that_waited_for_a_lost_turn_loses_its_reclaimed_locks(void **state)
+{
+    (void)state;
+    struct session *mount = reclaim_beside_lost_mount();
+    struct deferred *retry = await_turn(mount, LOCK_TURN_WAIT, 0, 6);
+
+    advance_ms(LEASE_MS / 2);
+    assert_int_equal(result_of(retry), -ENOLCK);
+    assert_int_equal(mount->locker.count, 0);
+    assert_true(mount->resumable->locks_unchecked);
+}
+
+static void session_that_may_have_the_turn_keeps_its_reclaimed_locks(void **state)
+{
+    (void)state;
+    struct session *mount = reclaim_beside_lost_mount();
+    struct deferred *first_attempt = await_turn(mount, LOCK_TURN_CHECK, 0, 7);
+
+    advance_ms(LEASE_MS / 2);
+    assert_int_equal(result_of(first_attempt), 0);
+    assert_int_equal(mount->locker.count, 2);
+}
+
+static void grant_to_a_waiting_request_ends_an_expired_lock_and_waits_for_that_commit(void **state)
+{
+    (void)state;
+    assert_int_equal(lock_byte(mount_of_a(), 0, 0), 0);
+    struct deferred *waiting = await_turn(NULL, LOCK_TURN_NONE, 0, 0);
+    advance_ms(LEASE_MS + 1);
+    assert_int_equal(f.primary->store.fencing.expired_locks.held, 0);
+
+    deferred_build_reply(waiting, &f.reply);
+    assert_int_equal(waiting->commit_wait.index, f.primary->store.state.index);
+}
+
+static void mount_that_is_still_reclaiming_after_the_grace_period_must_check_its_locks(void **state)
+{
+    (void)state;
+    lose_holder_of_turn();
+    f.now_ms += LEASE_MS / 2;
+    struct session *mount = hello(f.key);
+    advance_ms(LEASE_MS / 2);
+    assert_true(mount->resumable->locks_unchecked);
+}
+
+#define IN_SHARD(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
 
 int main(void)
 {
@@ -683,6 +895,15 @@ int main(void)
         IN_SHARD(renamed_entry_is_recalled_if_the_scope_cannot_grow),
         IN_SHARD(writes_to_cached_inodes_wait_after_random_renames_and_links),
         cmocka_unit_test(the_union_with_an_unbounded_scope_is_unbounded),
+        IN_SHARD(session_without_the_turn_learns_which_mount_has_it),
+        IN_SHARD(turns_end_when_a_user_unmaps_the_file),
+        IN_SHARD(hosts_share_an_index_with_the_magic_unless_a_user_has_mapped_it),
+        IN_SHARD(memory_is_trusted_only_after_a_clean_end_of_the_turn),
+        IN_SHARD(shared_request_fails_if_the_holder_of_the_turn_never_reclaims),
+        IN_SHARD(session_that_waited_for_a_lost_turn_loses_its_reclaimed_locks),
+        IN_SHARD(session_that_may_have_the_turn_keeps_its_reclaimed_locks),
+        IN_SHARD(grant_to_a_waiting_request_ends_an_expired_lock_and_waits_for_that_commit),
+        IN_SHARD(mount_that_is_still_reclaiming_after_the_grace_period_must_check_its_locks),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -3,6 +3,7 @@
  */
 #include "kvcore/base/limits.h"
 #include "kvcore/coherence/leases.h"
+#include "kvcore/coherence/leases_invariants.h"
 #include "kvcore/coherence/waits.h"
 #include "tests/support/rng.h"
 
@@ -138,6 +139,7 @@ static void table_matches_a_naive_model(void **state)
             break;
         }
         assert_int_equal(leases.count, model_count(&model));
+        leases_check_invariants(&leases);
     }
     for (int i = 0; i < HOLDERS; i++)
         leases_leave(&leases, &holders[i]);
@@ -170,6 +172,7 @@ static void expect_push_out(struct leases *leases, uint64_t granted, enum kv_inv
     memset(&last_recall, 0, sizeof last_recall);
     leases->max = leases->count;
     assert_true(leases_grant(leases, &holders[0], granted, false, 0));
+    leases_check_invariants(leases);
     assert_false(last_recall.recalled[0]);
     assert_true(last_recall.recalled[1]);
     assert_int_equal(last_recall.kind, kind);
@@ -212,6 +215,7 @@ static void frequently_recalled_inode_is_throttled(void **state)
         assert_true(leases_grant(&leases, &holders[0], 7, false, i));
         memset(&last_recall, 0, sizeof last_recall);
         leases_recall(&leases, &invalidation, NULL, i);
+        leases_check_invariants(&leases);
     }
     assert_false(leases_grant(&leases, &holders[0], 7, false, LEASE_THROTTLE_RECALLS));
     assert_int_equal(leases_join(&leases, &holders[1]), 0); /* a holder that had no recalls */
@@ -229,6 +233,7 @@ static bool is_recalled(struct leases *leases, enum kv_invalidation_kind kind)
 {
     memset(&last_recall, 0, sizeof last_recall);
     leases_recall(leases, &(struct kv_invalidation){.id = 7, .kind = kind}, NULL, 0);
+    leases_check_invariants(leases);
     return last_recall.recalled[0];
 }
 
@@ -281,6 +286,7 @@ static void entry_lease_survives_a_permission_change(void **state)
     for (int i = 0; i < 2 * LEASE_THROTTLE_RECALLS; i++) {
         memset(&last_recall, 0, sizeof last_recall);
         leases_recall(&leases, &perms, NULL, 0);
+        leases_check_invariants(&leases);
         assert_true(last_recall.recalled[0]);
     }
     memset(&last_recall, 0, sizeof last_recall);
@@ -368,6 +374,7 @@ static bool write_waits(struct leases *leases)
     memset(&last_recall, 0, sizeof last_recall);
     leases_recall(leases, &(struct kv_invalidation){.id = 1, .kind = KV_INVAL_DATA}, NULL, 0);
     leases_advance_seq(holders);
+    leases_check_invariants(leases);
     return last_recall.recall_seq[0];
 }
 
@@ -404,6 +411,7 @@ static void bulk_change_recalls_the_whole_directory(void **state)
     assert_int_equal(leases_join(&leases, &holders[0]), 0);
     assert_true(leases_grant_entry(&leases, &holders[0], 7, name_of(1), false, 0));
     leases_recall_entries(&leases, 7);
+    leases_check_invariants(&leases);
     assert_int_equal(last_recall.kind, KV_INVAL_NAMES);
     leases_leave(&leases, &holders[0]);
     leases_close(&leases);
@@ -432,6 +440,7 @@ static void many_holders_share_inodes_and_each_linker_is_found_once(void **state
     }
     for (size_t i = 0; i < MANY; i += 3) /* includes the linker 150 */
         leases_leave(&leases, &many[i]);
+    leases_check_invariants(&leases);
     for (uint64_t id = 1; id <= SHARED; id++) {
         assert_ptr_equal(leases_take_linker(&leases, id, &many[50]), &many[250]);
         assert_ptr_equal(leases_take_linker(&leases, id, NULL), &many[50]);
@@ -478,6 +487,7 @@ static void a_lowered_limit_is_reached_in_small_steps(void **state)
         leases.max = id <= 1000 ? 1000 : 100;
         assert_true(leases_grant(&leases, holders, id, true, 0));
         assert_in_range(recalls, 0, 4);
+        leases_check_invariants(&leases);
     }
     assert_int_equal(leases.count, 100);
     leases_close(&leases);

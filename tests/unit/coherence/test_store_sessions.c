@@ -13,6 +13,7 @@
 #include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/role_change.h"
+#include "tests/support/store_invariants.h"
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -72,6 +73,7 @@ static size_t release_orphans(struct store *store)
 static int run(struct fixture *f, struct session *session, const struct kv_request *request)
 {
     f->outcome = store_execute(&f->store, session, request, &f->reply);
+    store_check_tables(&f->store);
     return f->reply.error;
 }
 
@@ -136,6 +138,31 @@ static void only_resumable_sessions_get_inuse_queries(void **state)
     assert_int_equal(f->coherence.inuse_queries.client_count, 1);
     store_session_end(&f->store, &client);
     assert_int_equal(f->coherence.inuse_queries.client_count, 1);
+}
+
+/* A session without leases is the harder case, because coherence_leave does not reset its lease_client. */
+static void resumed_session_has_no_features_of_the_previous_connection(void **state)
+{
+    static const char *const features[] = {"spread", "logged",        "closes",  "file_cache",
+                                           "trees",  "xattr_digests", "targets", "release=0.5.0"};
+    struct fixture *f = *state;
+    struct kv_request request = {.op = KV_OP_HELLO, .options = KV_OPT_SESSION};
+    assert_int_equal(run(f, &f->opener, &request), 0);
+    struct session *mount = &f->outcome.session->session;
+    for (size_t i = 0; i < sizeof features / sizeof features[0]; i++)
+        assert_int_equal(run(f, mount, &(struct kv_request){KV_OP_SUPPORTS, .name = bytes_of(features[i])}), 0);
+    assert_true(mount->supports_spread && mount->lease_client.supports_trees);
+
+    request.session = mount->resumable->key;
+    assert_int_equal(run(f, &f->opener, &request), 0);
+    assert_ptr_equal(&f->outcome.session->session, mount);
+
+    const struct lease_client *client = &mount->lease_client;
+    assert_false(client->supports_file_cache || client->supports_trees);
+    assert_false(client->supports_xattr_digests || client->supports_targets);
+    assert_false(mount->supports_spread);
+    assert_false(mount->supports_logged || mount->supports_closes);
+    assert_string_equal(mount->release, "");
 }
 
 static int admit_all(struct store_storage *storage, const struct storage_need *need, struct kv_reply *reply)
@@ -621,6 +648,116 @@ static void inode_of_a_cached_reply_is_freed_with_its_session(void **state)
     assert_null(tree_find(f->store.state.tree, id));
 }
 
+/* --- ending sessions --- */
+
+static int kill_session(struct fixture *f, uint64_t id, uint64_t options)
+{
+    return run(f, &f->writer, &(struct kv_request){.op = KV_OP_KILL, .options = options, .ticket = id});
+}
+
+static void kill_ends_a_session_and_with_hold_only_disconnects_it(void **state)
+{
+    struct fixture *f = *state;
+    struct session *mount = hello(f, 0, "host");
+    uint64_t key = mount->resumable->key, id = mount->id;
+    assert_int_equal(kill_session(f, f->opener.id, 0), -EPERM); /* like an embedded mount, it has no connection */
+    assert_int_equal(kill_session(f, f->opener.id, KV_OPT_HOLD), -EPERM);
+
+    assert_int_equal(kill_session(f, id, KV_OPT_HOLD), 0);
+    assert_ptr_equal(f->outcome.killed, f);
+    store_session_disconnect(&f->store, mount);
+    assert_non_null(radix_find(&f->store.state.sessions.by_key, key));
+
+    assert_int_equal(kill_session(f, id, 0), 0);
+    assert_null(radix_find(&f->store.state.sessions.by_key, key));
+    assert_int_equal(kill_session(f, id, 0), -ENOENT);
+}
+
+static bool may_log(void *user) { return *(bool *)user; }
+
+static void killed_session_ends_once_the_primary_may_log_again(void **state)
+{
+    struct fixture *f = *state;
+    static bool has_lease;
+    struct session *killed = hello(f, 0, "host"), *other = hello(f, 0, "host");
+    uint64_t killed_key = killed->resumable->key, other_key = other->resumable->key;
+    assert_int_equal(kill_session(f, killed->id, 0), 0);
+
+    f->store.may_log = may_log;
+    f->store.may_log_user = &has_lease;
+    store_session_disconnect(&f->store, other);
+    store_session_disconnect(&f->store, killed);
+    store_run_cleanup(&f->store);
+    assert_non_null(radix_find(&f->store.state.sessions.by_key, killed_key));
+
+    has_lease = true;
+    store_run_cleanup(&f->store);
+    assert_null(radix_find(&f->store.state.sessions.by_key, killed_key));
+    assert_non_null(radix_find(&f->store.state.sessions.by_key, other_key));
+}
+
+static void hello_needs_the_primarys_lease_unless_it_resumes_a_live_session(void **state)
+{
+    struct fixture *f = *state;
+    struct kv_request request = {.op = KV_OP_HELLO, .options = KV_OPT_SESSION | KV_OPT_LEASE};
+    assert_true(store_needs_lease(&f->store, &f->opener, &request));
+    request.session = hello(f, 0, "host")->resumable->key;
+    assert_false(store_needs_lease(&f->store, &f->opener, &request));
+    advance_ms(f, LEASE_MS + 1);
+    assert_true(store_needs_lease(&f->store, &f->opener, &request));
+}
+
+/* --- lock requests --- */
+
+static int lock_name(struct fixture *f, struct session *session, const char *key)
+{
+    return run(
+        f, session,
+        &(struct kv_request){
+            .op = KV_OP_LOCK, .options = KV_OPT_KIND, .inode = kv_ref_key(bytes_of(key)), .name = bytes_of("name")});
+}
+
+static void name_lock_follows_symlinks_and_needs_no_inode(void **state)
+{
+    struct fixture *f = *state;
+    const struct kv_request link = {
+        .op = KV_OP_SYMLINK, .inode = kv_ref_key(bytes_of("link")), .value = bytes_of("dir")};
+    write_waits(f, "dir/file");
+    assert_int_equal(run(f, &f->writer, &link), 0);
+    assert_int_equal(lock_name(f, &f->opener, "dir/missing/name"), 0);
+
+    assert_int_equal(lock_name(f, &f->writer, "dir/missing/name"), -EAGAIN);
+    assert_int_equal(lock_name(f, &f->writer, "link/missing/name"), -EAGAIN);
+    assert_int_equal(lock_name(f, &f->writer, "dir/missing/other"), 0);
+    assert_int_equal(lock_name(f, &f->writer, "missing/name"), 0);
+}
+
+static void invalid_lock_requests_are_rejected(void **state)
+{
+    static const struct {
+        const char *kind;
+        uint64_t options;
+        uint32_t mode;
+        int error;
+    } cases[] = {
+        {"unknown", 0, 0, -EINVAL},
+        {"flock", KV_OPT_OFFSET, 0, -EINVAL},
+        {"name", KV_OPT_OFFSET, 0, -EINVAL},
+        {"flock", KV_OPT_TURN, LOCK_TURN_CHECK, -EINVAL},
+        {"posix", KV_OPT_TURN, LOCK_TURN_IS_STALE, -EINVAL},
+        {"posix", KV_OPT_TURN | KV_OPT_RECLAIM, LOCK_TURN_CHECK, -EINVAL},
+        {"posix", KV_OPT_OFFSET | KV_OPT_LENGTH, 0, -EOVERFLOW},
+    };
+    struct fixture *f = *state;
+    struct kv_request request = {.op = KV_OP_LOCK, .inode = kv_ref_id(ROOT_ID), .offset = UINT64_MAX, .length = 2};
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        request.name = bytes_of(cases[i].kind);
+        request.options = KV_OPT_KIND | cases[i].options;
+        request.mode = cases[i].mode;
+        assert_int_equal(run(f, &f->writer, &request), cases[i].error);
+    }
+}
+
 #define TEST(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
 
 int main(void)
@@ -634,6 +771,7 @@ int main(void)
         TEST(writes_wait_at_most_one_lease_for_a_disconnected_session),
         TEST(writes_wait_a_whole_lease_for_a_disconnected_local_session),
         TEST(writes_do_not_wait_for_a_closed_session),
+        TEST(resumed_session_has_no_features_of_the_previous_connection),
         TEST(replayed_reply_also_waits_for_recalls),
         TEST(paginated_client_list_has_each_client_once),
         TEST(snapshot_has_the_client_name_as_of_its_start),
@@ -652,6 +790,11 @@ int main(void)
         TEST(replayed_write_without_hold_keeps_no_inode),
         TEST(replayed_rename_does_not_hold_an_expired_target_missing_from_its_reply),
         TEST(inode_of_a_cached_reply_is_freed_with_its_session),
+        TEST(kill_ends_a_session_and_with_hold_only_disconnects_it),
+        TEST(killed_session_ends_once_the_primary_may_log_again),
+        TEST(hello_needs_the_primarys_lease_unless_it_resumes_a_live_session),
+        TEST(name_lock_follows_symlinks_and_needs_no_inode),
+        TEST(invalid_lock_requests_are_rejected),
     };
     return cmocka_run_group_tests_name("store_sessions", tests, NULL, NULL);
 }

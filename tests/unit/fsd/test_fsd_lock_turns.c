@@ -71,6 +71,27 @@ static void a_signal_ends_only_the_retries_for_its_file(void **state)
     assert_int_equal(plan_new_wait(&turns, &lock, START_MS + LOCK_TURNS_RETRY_MS), END_MS + LOCK_TURNS_RETRY_MS);
 }
 
+static void a_further_file_gets_the_earliest_limit_of_its_process(void **state)
+{
+    struct lock_turns turns = {0};
+    struct kv_request request = lock;
+    (void)state;
+    for (int i = 0; i < 3; i++, request.inode.id++)
+        lock_turns_record_failure(&turns, &request, &(struct turn_wait){.end_ms = END_MS - i % 2}, START_MS);
+    assert_int_equal(plan_new_wait(&turns, &request, START_MS), END_MS - 1);
+}
+
+static void hidden_processes_differ_by_their_lock_owner(void **state)
+{
+    struct lock_turns turns = {0};
+    const struct kv_request first = {.inode.id = 7, .owner = 1}, second = {.inode.id = 7, .owner = 2};
+    (void)state;
+    lock_turns_record_failure(&turns, &first, &(struct turn_wait){.end_ms = END_MS}, START_MS);
+    lock_turns_record_grant(&turns, &second, START_MS);
+    assert_true(lock_turns_has_waited(&turns, &first, START_MS));
+    assert_false(lock_turns_has_waited(&turns, &second, START_MS));
+}
+
 static void a_process_of_the_holding_host_waits_briefly(void **state)
 {
     const struct lock_turns turns = {0};
@@ -100,6 +121,8 @@ int main(void)
         cmocka_unit_test(a_pause_or_a_grant_starts_a_new_wait),
         cmocka_unit_test(a_failure_before_the_limit_counts_only_briefly),
         cmocka_unit_test(a_signal_ends_only_the_retries_for_its_file),
+        cmocka_unit_test(a_further_file_gets_the_earliest_limit_of_its_process),
+        cmocka_unit_test(hidden_processes_differ_by_their_lock_owner),
         cmocka_unit_test(a_process_of_the_holding_host_waits_briefly),
         cmocka_unit_test(long_waits_are_logged_once_and_at_a_limited_rate),
     };

@@ -30,7 +30,7 @@ static const struct kv_reply *check_and_submit(struct backend *backend, const st
 }
 
 /* The mock store can defer only one reply, so the mount must not send the mark. */
-static void skip_mark(void) { open_files_find_inode(&fs.open_files, ID)->next_mark_ms = INT64_MAX; }
+static void skip_mark(void) { open_files_find_inode(&fs.open_files, ID)->mark = MARK_SENT; }
 
 static void open_file(void)
 {

@@ -85,6 +85,34 @@ static void leaf_that_a_program_has_listed_is_not_fetched_again(void **state)
     assert_in_range(mount.pages, 2, 3); /* few, c, and b if the program had not finished it */
 }
 
+static uint64_t empty_dir;
+
+static void expect_no_listing_of_empty_dir(void)
+{
+    for (size_t i = 0; i < mount.flight_count; i++)
+        if (mount.flight[i].request.op == KV_OP_READDIR)
+            assert_int_not_equal(mount.flight[i].request.inode.id, empty_dir);
+}
+
+/* Eviction would count the listing as a use of that directory. */
+static void walk_lists_no_empty_directory(void **state)
+{
+    (void)state;
+    make_tree("few/a", 0);
+    make_tree("few/b", 0);
+    make_tree("few/c", 0);
+    const struct kv_request mkdir = {.op = KV_OP_MKDIR, .inode = key_ref("few/empty"), .mode = 0755};
+    assert_int_equal(env_run(&env, env.root, mkdir), 0);
+    empty_dir = env_id(&env, "few/empty");
+    mount.before_replies = expect_no_listing_of_empty_dir;
+
+    walk(look_up("few/a"), false);
+    walk(look_up("few/b"), false);
+    finish_prefetching();
+    assert_true(meta_cache_has_inode(&cache, env_id(&env, "few/c/f0")));
+    assert_true(meta_cache_has_inode(&cache, empty_dir));
+}
+
 static void program_that_only_lists_fetches_no_values(void **state)
 {
     (void)state;
@@ -564,6 +592,7 @@ int main(void)
         TEST(work_under_one_top_level_name_fetches_no_other),
         TEST(walk_of_the_mount_point_fetches_all_top_level_names),
         TEST(leaf_that_a_program_has_listed_is_not_fetched_again),
+        TEST(walk_lists_no_empty_directory),
         TEST(program_that_only_lists_fetches_no_values),
         TEST(polled_file_never_pays_for_its_tree),
         TEST(budget_limits_the_walk_of_a_tree_that_has_grown),

@@ -5,6 +5,8 @@
 
 #include "tests/support/loop_until.h"
 
+#include <sys/mman.h>
+
 static void shared_store_is_not_cached_without_leases(void **state)
 {
     (void)state;
@@ -244,6 +246,43 @@ static void deadlock_timer_stops_only_for_earlier_requests(void **state)
     attr_barrier_stop(fs.barrier);
 }
 
+/* A worker was told to shrink a file, and fetches again while the kernel has `kernel_bytes`. Returns whether a write of
+ * null bytes after the new size then counts as zeroed. A memfd stands for the kernel's inode. */
+static bool is_zeroed_after_resize(off_t kernel_bytes, off_t old_bytes, off_t new_bytes)
+{
+    enum { ID = 8, WORKER_THREAD = 7, WRITER_THREAD = 9 };
+    struct attr_repair *repair = &fs.barrier->repairs[0];
+    int fd = memfd_create("inode", 0);
+    assert_int_equal(ftruncate(fd, kernel_bytes), 0);
+
+    fs.barrier->busy = 1;
+    repair->worker.id = ID;
+    repair->worker.thread = WORKER_THREAD;
+    repair->worker.fd = fd;
+    repair->is_resizing = true;
+    repair->previous_size = old_bytes;
+    repair->sent_size = new_bytes;
+    repair->has_recent_resize = recent_resizes_add(&fs.tables->resizes, ID, (uint64_t)new_bytes, 4096);
+
+    caller_pid = WORKER_THREAD;
+    send_message(FUSE_GETATTR, ID, &(struct fuse_getattr_in){0}, sizeof(struct fuse_getattr_in), NULL);
+    assert_int_equal(reply_error(), EALREADY);
+
+    caller_pid = 0;
+    fs.barrier->busy = 0;
+    close(fd);
+    return recent_resizes_has_zeroed(&fs.tables->resizes, ID, WRITER_THREAD, (uint64_t)new_bytes, bytes_make("", 1));
+}
+
+static void only_a_size_that_the_kernel_has_stored_may_zero_a_write(void **state)
+{
+    enum { OLD_BYTES = 20, NEW_BYTES = 10 };
+    (void)state;
+    store.backend.shared = true;
+    assert_false(is_zeroed_after_resize(OLD_BYTES, OLD_BYTES, NEW_BYTES));
+    assert_true(is_zeroed_after_resize(NEW_BYTES, OLD_BYTES, NEW_BYTES));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -258,6 +297,7 @@ int main(void)
         TEST(caller_without_a_pid_is_not_mistaken_for_a_worker),
         TEST(getattr_fails_at_the_deadline_of_the_barrier),
         TEST(deadlock_timer_stops_only_for_earlier_requests),
+        TEST(only_a_size_that_the_kernel_has_stored_may_zero_a_write),
     };
     return cmocka_run_group_tests_name("fsd_shared", tests, NULL, NULL);
 }

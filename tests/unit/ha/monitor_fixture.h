@@ -6,6 +6,7 @@
 
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdio.h>
 
 #include <cmocka.h>
 
@@ -23,10 +24,18 @@ static struct {
     struct member_status nodes[NODES];
     struct sentinel_peers peers;
     int64_t now_ms;
-    bool is_attributed; /* the row that health_check_reports has found names an unreachable daemon */
+    bool is_fault;        /* the row that health_check_reports has found has the field `fault` */
+    bool is_attributed;   /* that row names an unreachable daemon */
+    char unreachable[16]; /* that daemon's address */
+    bool is_lagging;      /* that row names a lagging replica instead */
 } f;
 
-static inline void step(void) { monitor_step(&f.monitor, REGISTERS, &sentinels, f.now_ms, &f.actions); }
+/* Checks the state that the inputs have left. monitor_step checks its own result. */
+static inline void step(void)
+{
+    monitor_check_invariants(&f.monitor, NULL);
+    monitor_step(&f.monitor, REGISTERS, &sentinels, f.now_ms, &f.actions);
+}
 
 static inline void receive_status(int node, uint64_t epoch)
 {
@@ -112,7 +121,13 @@ static inline bool health_check_reports(const char *level, const char *substring
             !memmem(row[2].text.data, row[2].text.len, substring, strlen(substring)))
             continue;
         found = true;
-        f.is_attributed = row + 3 < reply.fields + reply.count && strcmp(row[3].name, "unreachable") == 0;
+        const struct kv_field *next = row + 3, *end = reply.fields + reply.count;
+        f.is_fault = next < end && strcmp(next->name, "fault") == 0;
+        next += f.is_fault;
+        f.is_attributed = next < end && strcmp(next->name, "unreachable") == 0;
+        f.is_lagging = next < end && strcmp(next->name, "lagging") == 0;
+        const struct bytes address = f.is_attributed ? next->text : bytes_of("");
+        snprintf(f.unreachable, sizeof f.unreachable, "%.*s", (int)address.len, address.data);
     }
     buf_close(&rows);
     buf_close(&text);

@@ -425,6 +425,40 @@ static void a_replaced_primary_cannot_take_the_shard_back_by_leaving_the_sentine
     assert_blocked(&result, "its primary is b:");
 }
 
+static void the_membership_of_another_shard_is_never_the_newest(void **state)
+{
+    (void)state;
+    struct member_status members[] = {status_of(A, FIRST, 9, shard_of(2, 2)), status_of(B, FIRST, 9, shard_of(2, 2))};
+    members[1].membership.config.version++;
+    assert_ptr_equal(election_newest_membership(members, 2), &members[1].membership);
+    members[1].membership.shard++;
+    assert_ptr_equal(election_newest_membership(members, 2), &members[0].membership);
+}
+
+static void a_node_that_is_not_a_member_has_no_vote(void **state)
+{
+    (void)state;
+    struct election_result result;
+    struct member_status members[] = {status_of(B, FIRST, 9, shard_of(3, 3)),
+                                      status_of(C + 1, FIRST, 9, shard_of(3, 3))};
+    election_promote(members, 2, 2, false, 0, &result);
+    assert_int_equal(result.outcome, ELECTION_BLOCKED);
+    members[1].node = C;
+    election_promote(members, 2, 2, false, 0, &result);
+    assert_int_equal(result.outcome, ELECTION_ELECTED);
+}
+
+static void a_serving_node_that_has_saved_another_primary_cannot_leave_the_sentinels(void **state)
+{
+    (void)state;
+    struct election_result result;
+    struct member_status members[] = {status_of(B, FIRST, 9, shard_of(2, 2)), status_of(A, FIRST, 9, shard_of(2, 2))};
+    members[0].is_serving = true;
+    election_unmonitor(members, 2, true, 0, &result);
+    assert_int_equal(result.outcome, ELECTION_BLOCKED);
+    assert_non_null(strstr(result.errmsg.text, "its primary is a:1"));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -451,6 +485,9 @@ int main(void)
         cmocka_unit_test(with_sentinels_only_an_in_sync_member_is_promoted_without_loss),
         cmocka_unit_test(leaving_the_sentinels_needs_every_in_sync_member_or_force),
         cmocka_unit_test(a_replaced_primary_cannot_take_the_shard_back_by_leaving_the_sentinels),
+        cmocka_unit_test(the_membership_of_another_shard_is_never_the_newest),
+        cmocka_unit_test(a_node_that_is_not_a_member_has_no_vote),
+        cmocka_unit_test(a_serving_node_that_has_saved_another_primary_cannot_leave_the_sentinels),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

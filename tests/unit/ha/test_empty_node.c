@@ -1,10 +1,7 @@
 /* Tests the rules for a node that starts without data. */
 #include "replica/member/empty_node.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
-
-#include <cmocka.h>
+#include "tests/support/member_fixture.h"
 
 static void only_a_possible_member_waits_unless_the_setting_decides(void **state)
 {
@@ -35,11 +32,28 @@ static void only_another_shard_or_a_cluster_expects_a_member(void **state)
     assert_false(empty_node_is_expected(&poll, 0));
 }
 
+static void a_replica_probes_missing_members_only_without_a_primary(void **state)
+{
+    (void)state;
+    start(A, false);
+    assert_true(empty_node_should_probe(&f.member, f.now_ms));
+
+    start(B, false);
+    assert_true(empty_node_should_probe(&f.member, f.now_ms));
+    f.has_primary = true;
+    assert_false(empty_node_should_probe(&f.member, f.now_ms));
+
+    f.has_primary = false;
+    f.member.file.is_sub = true;
+    assert_false(empty_node_should_probe(&f.member, f.now_ms));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(only_a_possible_member_waits_unless_the_setting_decides),
         cmocka_unit_test(only_another_shard_or_a_cluster_expects_a_member),
+        cmocka_unit_test(a_replica_probes_missing_members_only_without_a_primary),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -19,12 +19,15 @@ static void a_switchover_never_goes_to_a_worse_disk(void **state)
             }
 }
 
-static void the_target_has_the_best_disk_then_priority_then_log(void **state)
+static void the_target_has_the_best_disk_then_bucket_then_priority_then_log(void **state)
 {
     (void)state;
     static const struct member_replica ranking[] = {
-        {.priority = 1, .ack.matched = 2}, {.priority = 1, .ack.matched = 1},
-        {.priority = 2, .ack.matched = 3}, {.priority = 1, .ack = {.matched = 4, .disk_health = DISK_FULL}},
+        {.priority = 2, .ack.bucket_epoch = 1},
+        {.priority = 1, .ack.matched = 2},
+        {.priority = 1, .ack.matched = 1},
+        {.priority = 2, .ack.matched = 3},
+        {.priority = 1, .ack = {.matched = 4, .disk_health = DISK_FULL}},
         {.priority = 0, .ack.matched = 5},
     };
     for (size_t i = 0; i + 1 < sizeof ranking / sizeof ranking[0]; i++)
@@ -732,11 +735,44 @@ static void a_record_is_synced_only_once_every_in_sync_member_has_synced_it(void
     assert_int_equal(member_synced_by_all(&f.member, INDEX), 90);
 }
 
+static struct {
+    unsigned rises, falls;
+} lease_lines;
+
+static void count_lease_line(struct member_host *log_host, enum log_level level, const char *text)
+{
+    (void)log_host, (void)level;
+    lease_lines.rises += strstr(text, "all replicas are slow") != NULL;
+    lease_lines.falls += strstr(text, "the replicas are faster again") != NULL;
+}
+
+static void a_primary_logs_only_the_changes_of_its_lease(void **state)
+{
+    (void)state;
+    start(A, true);
+    f.member.options.keeps_min_in_sync = f.member.shard.keeps_min_in_sync = true;
+    host.log = count_lease_line;
+    advance(200);
+    assert_int_equal(lease_lines.rises + lease_lines.falls, 0);
+
+    f.round_trip_ms = 2 * SHARD_LEASE_MS;
+    ADVANCE_UNTIL(f.member.shard.stretch.ms > 0);
+    assert_int_equal(lease_lines.rises, 1);
+    assert_int_equal(lease_lines.falls, 0);
+
+    /* The first period still has the slow acknowledgements. */
+    f.round_trip_ms = 0;
+    advance(2 * STRETCH_PERIOD_MS + 100);
+    assert_int_equal(f.member.shard.stretch.ms, 0);
+    assert_in_range(lease_lines.falls, 1, 2);
+    host.log = record_log;
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_switchover_never_goes_to_a_worse_disk),
-        cmocka_unit_test(the_target_has_the_best_disk_then_priority_then_log),
+        cmocka_unit_test(the_target_has_the_best_disk_then_bucket_then_priority_then_log),
         cmocka_unit_test(only_a_connected_replica_that_is_in_sync_takes_over),
         cmocka_unit_test(a_primary_steps_down_only_after_all_writes_are_committed),
         cmocka_unit_test(a_primary_does_not_step_down_for_a_target_that_may_be_paused),
@@ -782,6 +818,7 @@ int main(void)
         cmocka_unit_test(a_busy_primary_that_reaches_no_replica_does_not_block_a_failover),
         cmocka_unit_test(many_restarts_do_not_make_a_member_a_copy_of_itself),
         cmocka_unit_test(a_late_failure_of_the_register_is_ignored_after_leaving_the_sentinels),
+        cmocka_unit_test(a_primary_logs_only_the_changes_of_its_lease),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

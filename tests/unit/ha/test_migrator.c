@@ -87,6 +87,16 @@ static void slots_are_not_frozen_during_a_dumps_pause(void **state)
     assert_cancelled(*state, 0, "a dump is waiting");
 }
 
+static void slots_stay_if_the_source_has_files_in_a_bucket(void **state)
+{
+    struct side *source = begin_migration(*state);
+    struct radix *objects = &source->store.state.tree->cold.objects;
+    objects->count++;
+    STEP_UNTIL(*state, is_frozen(source) || source->store.runtime.failed_migration);
+    objects->count--;
+    assert_cancelled(*state, 0, "has a bucket");
+}
+
 static void assert_logs_nothing_without_lease(struct side *source)
 {
     uint64_t index = source->store.state.index;
@@ -196,6 +206,7 @@ int main(void)
         PAIR_TEST(slots_are_unfrozen_if_the_target_stops_replying),
         PAIR_TEST(slots_stay_if_the_target_has_lost_acknowledged_data),
         PAIR_TEST(slots_are_not_frozen_during_a_dumps_pause),
+        PAIR_TEST(slots_stay_if_the_source_has_files_in_a_bucket),
         PAIR_TEST(a_source_without_its_lease_adopts_no_map),
         PAIR_TEST(a_source_without_its_lease_completes_a_rename_later),
         PAIR_TEST(a_file_stays_if_the_targets_disk_is_full),

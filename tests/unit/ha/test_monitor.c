@@ -548,13 +548,30 @@ static void replicas_that_cannot_take_over_are_reported(void **state)
     f.nodes[C].min_in_sync = 2;
     f.nodes[C].host = f.nodes[A].host;
     receive_status(C, 0);
-    assert_true(health_check_reports("danger", "min-in-sync is 2") &&
+    assert_true(health_check_reports("danger", "min-in-sync is 2: after a failure writes would be rejected; restore") &&
                 health_check_reports("danger", "on the primary's machine"));
     f.nodes[C].priority = 0;
     receive_status(C, 0);
     assert_true(health_check_reports("danger", "no replica could take over"));
     f.monitor.nodes[C].clock_ahead_ms = -3600000;
     assert_true(health_check_reports("warning", "c:1 is 3600 s behind"));
+}
+
+static void a_lost_replica_does_not_hide_that_the_other_has_priority_0(void **state)
+{
+    (void)state;
+    f.nodes[B].membership.config.version++;
+    f.nodes[B].membership.config.members[B].in_sync = false;
+    receive_status(B, 0);
+    strcpy(f.monitor.nodes[B].last_error, "refused");
+    f.nodes[C].priority = 0;
+    receive_status(C, 0);
+    assert_true(health_check_reports("danger", "no replica could take over"));
+    assert_false(f.is_attributed);
+
+    strcpy(f.monitor.nodes[C].last_error, "refused");
+    assert_true(health_check_reports("danger", "no replica could take over"));
+    assert_string_equal(f.unreachable, "b:1");
 }
 
 static void certificates_warn_for_two_weeks_and_then_are_critical(void **state)
@@ -705,6 +722,7 @@ int main(void)
         TEST(a_missing_replica_is_probed_before_an_empty_node_serves),
         TEST(a_replica_with_less_memory_is_reported),
         TEST(replicas_that_cannot_take_over_are_reported),
+        TEST(a_lost_replica_does_not_hide_that_the_other_has_priority_0),
         TEST(event_log_keeps_the_latest_events_in_order),
         TEST(event_log_has_each_change_of_primary_once),
         TEST(candidates_rank_by_disk_then_register_then_priority_then_log),

@@ -211,6 +211,81 @@ static void a_failover_waits_only_briefly_for_a_member_that_is_down_or_corrupt(v
     }
 }
 
+/* If these promises counted, every member would seem to have lost its log, and the failover would be unclean. */
+static void a_promise_from_an_earlier_incarnation_does_not_count(void **state)
+{
+    (void)state;
+    for (int i = 0; i < NODES; i++)
+        f.membership.config.members[i].incarnation++;
+    f.membership.config.version++;
+    fail_primary();
+    for (int i = 0; i < NODES; i++)
+        receive_status(i, EPOCH + 1);
+    advance(1000);
+    assert_null(f.actions.swap);
+
+    f.nodes[B].incarnation++;
+    receive_status(B, EPOCH + 1);
+    advance(200);
+    assert_non_null(f.actions.swap);
+    assert_int_equal(f.actions.swap->config.cause, CAUSE_FAILOVER);
+}
+
+static void the_old_primary_may_continue_with_priority_0(void **state)
+{
+    (void)state;
+    fail_primary();
+    for (int i = 0; i < NODES; i++) {
+        f.nodes[i].priority = 0;
+        receive_status(i, EPOCH + 1);
+    }
+    assert_promotes(A, CAUSE_FAILOVER);
+}
+
+static void a_catch_up_delays_a_failover_only_if_the_primary_could_then_serve(void **state)
+{
+    enum { NONE, OLD_EPOCH, NO_REGISTER, FAILING_DISK, CASES };
+    for (int i = 0; i < CASES; i++) {
+        set_up(state);
+        f.nodes[A].is_serving = false;
+        f.nodes[A].awaits_catch_up = true;
+        f.nodes[A].membership.config.epoch -= i == OLD_EPOCH;
+        f.nodes[A].register_unreachable = i == NO_REGISTER;
+        f.nodes[A].disk_health = i == FAILING_DISK ? DISK_FAILING : DISK_HEALTHY;
+
+        advance(settings.down_after_ms);
+        monitor_on_vote(&f.monitor, OTHER_SENTINEL, EPOCH, f.now_ms);
+        receive_status(A, 0);
+
+        assert_int_equal(f.monitor.phase, i == NONE ? MONITOR_SDOWN : MONITOR_READ_CONFIG);
+    }
+}
+
+static void a_clusters_primary_is_cut_off_if_only_it_cannot_reach_the_register(void **state)
+{
+    enum { NONE, NO_CLUSTER, REACHES_REGISTER, READS_FAIL, NO_SUCCESSOR, CASES };
+    for (int i = 0; i < CASES; i++) {
+        struct status_request request;
+        set_up(state);
+        f.monitor.map_entry.cluster = i != NO_CLUSTER;
+        f.nodes[A].register_unreachable = i != REACHES_REGISTER;
+        f.nodes[B].priority = f.nodes[C].priority = i != NO_SUCCESSOR;
+
+        for (int round = 0; round < 100; round++) {
+            advance(100);
+            for (int node = C; node >= A; node--)
+                receive_status(node, 0);
+            if (f.monitor.call_pending && i == READS_FAIL)
+                monitor_on_register_error(&f.monitor, "timed out", f.now_ms);
+            else if (f.monitor.call_pending)
+                monitor_on_register_value(&f.monitor, &f.membership, f.now_ms);
+        }
+
+        monitor_build_request(&f.monitor, A, &request);
+        assert_int_equal(request.links.ratings[A].penalty, i == NONE ? LINK_PENALTY_CUT_OFF : 0);
+    }
+}
+
 #define TEST(name) cmocka_unit_test_setup(name, set_up)
 
 int main(void)
@@ -229,6 +304,10 @@ int main(void)
         TEST(a_membership_that_the_register_has_lost_is_critical),
         TEST(a_primary_that_fails_just_after_a_catch_up_is_replaced_in_time),
         TEST(a_failover_keeps_the_old_primary_in_sync_if_min_in_sync_requires_it),
+        TEST(a_promise_from_an_earlier_incarnation_does_not_count),
+        TEST(the_old_primary_may_continue_with_priority_0),
+        TEST(a_catch_up_delays_a_failover_only_if_the_primary_could_then_serve),
+        TEST(a_clusters_primary_is_cut_off_if_only_it_cannot_reach_the_register),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

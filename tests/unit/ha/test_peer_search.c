@@ -260,6 +260,58 @@ static void node_announces_an_address_on_which_it_listens(void **state)
     }
 }
 
+/* Runs the search of A, a node without replicas that the slot map lists at `recorded`. Returns its last result. */
+static const char *find_self(const char *recorded, int64_t ms)
+{
+    const char *moved = NULL;
+    for (int64_t end_ms = now_ms + ms; now_ms < end_ms; now_ms += TICK_MS) {
+        moved = peer_search_find_self(&nodes[A].search, recorded, now_ms);
+        send_probes(A);
+    }
+    return moved;
+}
+
+static void a_node_without_replicas_finds_itself_at_a_hinted_address(void **state)
+{
+    (void)state;
+    start(A, 9, "");
+    nodes[A].membership = (struct membership){0};
+    probes = 0;
+    assert_null(find_self("ip1:1", 500));
+    assert_int_equal(probes, 0);
+
+    peer_search_hint(&nodes[A].search, "ip9:1", now_ms);
+    assert_string_equal(find_self("ip1:1", 2500), "ip9:1");
+    assert_string_equal(find_self("ip1:1", 60000), "ip9:1");
+    assert_null(find_self("ip9:1", TICK_MS)); /* the slot map has been corrected */
+}
+
+static void a_node_that_returns_to_its_listed_address_has_not_moved(void **state)
+{
+    (void)state;
+    start(A, 9, "");
+    nodes[A].membership = (struct membership){0};
+    peer_search_hint(&nodes[A].search, "ip9:1", now_ms);
+    assert_string_equal(find_self("ip1:1", 500), "ip9:1");
+
+    nodes[A].ip = 1;
+    peer_search_hint(&nodes[A].search, "ip8:1", now_ms);
+    assert_null(find_self("ip1:1", 2500));
+}
+
+static void members_are_found_at_the_addresses_of_another_shard(void **state)
+{
+    (void)state;
+    for (int i = 0; i < NODES; i++)
+        start(i, i + 11, "");
+    run(500, false);
+    assert_string_equal(nodes[A].membership.addresses[C], "ip3:1");
+
+    peer_search_try_shard(&nodes[A].search, &(struct map_shard){2, "ip12:1 ip13:1"}, now_ms);
+    run(2500, false);
+    assert_all_found();
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup(name, set_up)
@@ -273,6 +325,9 @@ int main(void)
         TEST(only_the_first_seed_bootstraps_a_shard),
         TEST(the_first_seed_waits_for_a_loading_seed_and_joins_its_shard),
         TEST(node_announces_an_address_on_which_it_listens),
+        TEST(a_node_without_replicas_finds_itself_at_a_hinted_address),
+        TEST(a_node_that_returns_to_its_listed_address_has_not_moved),
+        TEST(members_are_found_at_the_addresses_of_another_shard),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -2,6 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/topology/member_status.h"
 #include "replica/sync/sync_codec.h"
+#include "sentinel/core/vote.h"
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -40,15 +41,31 @@ static struct membership sample_membership(void)
 static void sync_request_round_trips(void **state)
 {
     (void)state;
-    struct sync_request from = {77,       2, 3,    9,       {8, 1u << 30}, true,
-                                "host:1", 5, true, {8, 77}, true,          {1, {{{1, 2}, 3, 8}}}},
+    struct sync_request from = {77, 2,    3,       9,    {8, 1u << 30},         true, "host:1",
+                                5,  true, {8, 77}, true, {1, {{{1, 2}, 3, 8}}}, true},
                         to;
     struct buf buf = {0};
     assert_int_equal(sync_request_encode(&buf, &from), 0);
     assert_int_equal(sync_request_decode(buf_bytes(&buf), &to), 0);
     assert_memory_equal(&to, &from, sizeof to);
     assert_int_equal(to.committed.index, 77);
-    ASSERT_REJECTS_TRUNCATION(sync_request_decode, buf, to, 6);
+    ASSERT_REJECTS_TRUNCATION(sync_request_decode, buf, to, 7);
+}
+
+static void a_replica_of_0_5_0_reads_no_extents_and_confirms_no_bucket(void **state)
+{
+    (void)state;
+    const char request_bytes[] = {1, 77, 2, 3, 9, 8, 30, 0, 3, 'h', ':', '1', 5, 1, 8, 29, 1, 1, 1, 2, 3, 1};
+    struct sync_request request = {.reads_extents = true};
+    assert_int_equal(sync_request_decode(bytes_make(request_bytes, sizeof request_bytes), &request), 0);
+    assert_true(request.renames_trees && request.lineage.takeovers[0].process == 1);
+    assert_false(request.reads_extents);
+
+    const char ack_bytes[] = {1, 1, 2, 3, 4, 5, 6, 70, 8, 0, 1, 9};
+    struct ack ack = {.bucket_epoch = 1};
+    assert_int_equal(ack_decode(bytes_make(ack_bytes, sizeof ack_bytes), &ack), 0);
+    assert_int_equal(ack.saved_version, 9);
+    assert_int_equal(ack.bucket_epoch, 0);
 }
 
 static void sync_reply_round_trips_with_its_membership(void **state)
@@ -76,7 +93,7 @@ static void append_and_ack_round_trip(void **state)
     (void)state;
     struct append append = {3, 4, 8, 5, 6, 9, 7, bytes_of("records"), bytes_of("copy"), bytes_of(""), {0}, 0, 0, 0, 0},
                   append_to;
-    struct ack ack = {1, 2, 3, 4, 5, 6, 700, 8, DISK_HUNG, true, 9, BACKPRESSURE_LARGE}, ack_to;
+    struct ack ack = {1, 2, 3, 4, 5, 6, 700, 8, DISK_HUNG, true, 9, BACKPRESSURE_LARGE, 10, 11}, ack_to;
     struct buf buf = {0};
     assert_int_equal(append_encode(&buf, &append), 0);
     assert_int_equal(append_decode(buf_bytes(&buf), &append_to), 0);
@@ -90,7 +107,9 @@ static void append_and_ack_round_trip(void **state)
     assert_memory_equal(&ack_to, &ack, offsetof(struct ack, is_saving) + sizeof ack.is_saving);
     assert_int_equal(ack_to.saved_version, 9);
     assert_int_equal(ack_to.pressure, BACKPRESSURE_LARGE);
-    ASSERT_REJECTS_TRUNCATION(ack_decode, buf, ack_to, 6);
+    assert_int_equal(ack_to.bucket_epoch, 10);
+    assert_int_equal(ack_to.bucket_hash, 11);
+    ASSERT_REJECTS_TRUNCATION(ack_decode, buf, ack_to, 8);
 }
 
 static void partial_record_round_trips(void **state)
@@ -267,10 +286,50 @@ static void an_append_carries_the_stretch_with_and_without_a_synced_version(void
     }
 }
 
+/* Memberships are compared by epoch first, so such a one could win an election without listing its primary. */
+static void a_membership_of_version_0_has_no_epoch_and_no_primary(void **state)
+{
+    (void)state;
+    for (uint64_t epoch = 0; epoch <= 1; epoch++)
+        for (uint64_t primary = 0; primary <= 1; primary++) {
+            struct membership membership = {.shard = 7, .config = {.epoch = epoch, .primary = primary}};
+            struct buf buf = {0};
+            assert_int_equal(membership_encode(&buf, &membership), 0);
+            struct decode decode = {buf.data, buf.data + buf.len, false};
+            membership_decode(&decode, &membership);
+            assert_int_equal(decode.bad, epoch || primary);
+            buf_close(&buf);
+        }
+}
+
+static void a_vote_round_trips(void **state)
+{
+    (void)state;
+    struct vote_request request = {"cache", 5, {"s:1", ":2"}}, request_to;
+    struct vote_reply reply = {1, 2, true, 3, 4, "no etcd", "", {.at_s = 6}}, reply_to;
+    struct buf buf = {0};
+    assert_int_equal(vote_request_encode(&buf, &request), 0);
+    assert_int_equal(vote_request_decode(buf_bytes(&buf), &request_to), 0);
+    assert_true(request_to.epoch == 5 && strcmp(request_to.name, "cache") == 0);
+    assert_true(strcmp(request_to.clone.original, "s:1") == 0 && strcmp(request_to.clone.address, ":2") == 0);
+    ASSERT_REJECTS_TRUNCATION(vote_request_decode, buf, request_to, 1);
+
+    vote_reply_add_name(&reply, "one");
+    vote_reply_add_name(&reply, "two");
+    assert_int_equal(vote_reply_encode(&buf, &reply), 0);
+    assert_int_equal(vote_reply_decode(buf_bytes(&buf), &reply_to), 0);
+    assert_true(reply_to.sentinel == 1 && reply_to.registers_id == 2 && reply_to.is_down && reply_to.host == 3);
+    assert_true(reply_to.time_ms == 4 && reply_to.tls_expiry.at_s == 6);
+    assert_string_equal(reply_to.last_error, "no etcd");
+    assert_string_equal(reply_to.names, " one two ");
+    ASSERT_REJECTS_TRUNCATION(vote_reply_decode, buf, reply_to, 1);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(sync_request_round_trips),
+        cmocka_unit_test(a_replica_of_0_5_0_reads_no_extents_and_confirms_no_bucket),
         cmocka_unit_test(sync_reply_round_trips_with_its_membership),
         cmocka_unit_test(append_and_ack_round_trip),
         cmocka_unit_test(partial_record_round_trips),
@@ -281,6 +340,8 @@ int main(void)
         cmocka_unit_test(a_link_sample_fills_a_packet_in_both_directions),
         cmocka_unit_test(an_append_carries_the_synced_version),
         cmocka_unit_test(an_append_carries_the_stretch_with_and_without_a_synced_version),
+        cmocka_unit_test(a_membership_of_version_0_has_no_epoch_and_no_primary),
+        cmocka_unit_test(a_vote_round_trips),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,5 +1,6 @@
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/message.h"
+#include "kvcore/rpc/request_strings.h"
 #include "tests/support/message_random.h"
 
 #include <malloc.h>
@@ -127,7 +128,7 @@ static unsigned touch_reply(const struct kv_reply *reply)
 /* Decodes arbitrary bytes. They must either be rejected, or yield a result whose pointers are all valid. */
 static void decode_untrusted(const char *data, size_t len, enum kv_op op, uint64_t options)
 {
-    static volatile unsigned sink __attribute__((unused));
+    [[maybe_unused]] static volatile unsigned sink;
     struct frame_scan scan = {0};
     struct message message;
     struct kv_reply reply;
@@ -369,8 +370,8 @@ static const struct {
          -EINVAL, "set: unknown option 'foo'"),
     CASE("\xa3"
          "set\x93\xa1k\xa1v\x81\xa4"
-         "long\xc3",
-         -EINVAL, "set: takes no option 'long'"),
+         "peek\xc3",
+         -EINVAL, "set: takes no option 'peek'"),
     CASE("\xa3"
          "set\x93\xa1k\xa1v\x81\x01\xc3",
          -EINVAL, "set: an option's name must be a str, not an integer"),
@@ -754,6 +755,21 @@ static void earlier_messages_stay_valid_while_more_are_decoded(void **state)
     assert_true(bytes_equal(second.request.inodes[0].name, bytes_of("y")));
 }
 
+/* The encoder reserves its space by that list, and then writes without bounds checks. */
+static void list_of_strings_has_every_string_option(void **state)
+{
+    (void)state;
+#define X(symbol, text, type, field)                                                                                   \
+    if (strcmp(#type, "BYTES") == 0) {                                                                                 \
+        struct kv_request request = {0};                                                                               \
+        const struct bytes string = bytes_of(text);                                                                    \
+        memcpy((char *)&request + offsetof(struct kv_request, field), &string, sizeof string);                         \
+        assert_int_equal(kv_request_string_bytes(&request), string.len);                                               \
+    }
+    KV_OPTION_LIST(X)
+#undef X
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -784,6 +800,7 @@ int main(void)
         cmocka_unit_test(oversized_messages_are_not_encoded),
         cmocka_unit_test(the_longest_value_is_encoded_and_accepted),
         cmocka_unit_test(memory_for_a_huge_message_is_released),
+        cmocka_unit_test(list_of_strings_has_every_string_option),
     };
     return cmocka_run_group_tests_name("message", tests, set_up, tear_down);
 }

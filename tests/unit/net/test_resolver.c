@@ -211,18 +211,21 @@ static void await_failed_lookup(const char *host, int error)
     } while (!query.result.error);
 }
 
-static void the_last_addresses_outlast_a_dns_failure_but_not_the_name(void **state)
+static void the_last_addresses_outlast_every_failed_lookup(void **state)
 {
     (void)state;
     struct query query;
     start_or_reuse(&query, "failing");
     expect_address(&query, "127.0.0.7", 1);
-    await_failed_lookup("failing", EAI_AGAIN);
-    start_or_reuse(&query, "failing");
-    expect_address(&query, "127.0.0.7", 1);
-    await_failed_lookup("failing", EAI_NONAME);
-    dns_error = EAI_AGAIN;
-    start_or_reuse(&query, "failing");
+
+    static const int errors[] = {EAI_NONAME, EAI_NODATA, EAI_FAIL, EAI_AGAIN};
+    for (size_t i = 0; i < sizeof errors / sizeof *errors; i++) {
+        await_failed_lookup("failing", errors[i]);
+        start_or_reuse(&query, "failing");
+        expect_address(&query, "127.0.0.7", 1);
+    }
+
+    start_or_reuse(&query, "failing-from-the-start");
     loop_until(&loop, query.results);
     assert_string_equal(query.result.error, "temporary failure");
 }
@@ -274,7 +277,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(requests_for_one_name_share_a_lookup, setup, teardown),
         cmocka_unit_test_setup_teardown(a_loop_closes_while_its_lookup_is_in_flight, setup, teardown),
         cmocka_unit_test_setup_teardown(the_result_of_a_slow_lookup_serves_a_retry_and_then_expires, setup, teardown),
-        cmocka_unit_test_setup_teardown(the_last_addresses_outlast_a_dns_failure_but_not_the_name, setup, teardown),
+        cmocka_unit_test_setup_teardown(the_last_addresses_outlast_every_failed_lookup, setup, teardown),
         cmocka_unit_test_setup_teardown(a_slow_lookup_delays_no_connection_and_then_replaces_the_addresses, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(a_recent_lookup_makes_a_prefetch_unnecessary, setup, teardown),

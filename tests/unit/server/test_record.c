@@ -276,6 +276,28 @@ static void only_canonical_segment_names_are_parsed(void **state)
         assert_false(segment_index_of(others[i], &index));
 }
 
+/* A reader fetches more bytes after -ENODATA, and gives up after -EBADMSG. */
+static void peek_distinguishes_an_incomplete_header_from_an_invalid_one(void **state)
+{
+    (void)state;
+    struct buf out = {0};
+    struct log_end position;
+    size_t length, len = 0;
+    make_record(&out);
+    int rc;
+    while ((rc = record_peek(bytes_make(out.data, len), &position, &length)) == -ENODATA)
+        len++;
+    assert_int_equal(rc, 0);
+    assert_true(position.index == sample_header.index && length == out.len);
+
+    const uint32_t too_short[] = {FRAME_HEADER_BYTES, (uint32_t)len - 1};
+    for (size_t i = 0; i < sizeof too_short / sizeof *too_short; i++) {
+        put_u32(out.data + 4, too_short[i]);
+        assert_int_equal(record_peek(buf_bytes(&out), &position, &length), -EBADMSG);
+    }
+    buf_close(&out);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -288,6 +310,7 @@ int main(void)
         cmocka_unit_test(truncated_or_corrupt_segment_header_is_rejected),
         cmocka_unit_test(newer_format_is_distinguished_from_corruption),
         cmocka_unit_test(only_canonical_segment_names_are_parsed),
+        cmocka_unit_test(peek_distinguishes_an_incomplete_header_from_an_invalid_one),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

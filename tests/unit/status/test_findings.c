@@ -37,7 +37,7 @@ static const json_t *finding_at(const json_t *status, size_t index)
 /* Returns whether the check is final and has a row of this level. */
 static bool check_has(const json_t *status, enum findings_view view, int64_t elapsed_ms, const char *level)
 {
-    json_t *rows = findings_for_check(status, status, &(struct findings_check){view, "", elapsed_ms});
+    json_t *rows = findings_for_check(status, status, &(struct findings_check){view, "", .elapsed_ms = elapsed_ms});
     bool has_level = row_find(rows, "level", level);
     json_decref(rows);
     return has_level;
@@ -161,8 +161,8 @@ static void slots_without_an_owner_count_only_if_that_persists(void **state)
     assert_null(finding_at(first, 0));
     assert_null(finding_at(other, 0));
     assert_string_equal(row_text(same, "health"), "danger");
-    assert_null(findings_for_check(same, other, &(struct findings_check){VIEW_CLUSTER_CHECK, "", 5999}));
-    assert_null(findings_for_check(other, first, &(struct findings_check){VIEW_CLUSTER_CHECK, "", 6000}));
+    assert_null(findings_for_check(same, other, &(struct findings_check){VIEW_CLUSTER_CHECK, "", .elapsed_ms = 5999}));
+    assert_null(findings_for_check(other, first, &(struct findings_check){VIEW_CLUSTER_CHECK, "", .elapsed_ms = 6000}));
     assert_true(check_has(same, VIEW_CLUSTER_CHECK, 6000, "fault"));
     json_decref(first);
     json_decref(other);
@@ -175,7 +175,7 @@ static void a_check_waits_until_a_migration_advances_or_is_stuck(void **state)
     json_t *migration = json_object();
     json_t *status = json_pack("{s:[{s:[s],s:b,s:o,s:[{s:s,s:i}]}]}", "shards", "served_by", "a:1", "enrolled", true,
                                "migration", migration, "members", "role", "primary", "lease_ms", 10000);
-    const struct findings_check check = {VIEW_CLUSTER_CHECK, "", 0};
+    const struct findings_check check = {VIEW_CLUSTER_CHECK, "", .elapsed_ms = 0};
     assert_null(findings_for_check(status, NULL, &check));
     row_set_integer(migration, "stalled_ms", 0);
     assert_true(check_has(status, VIEW_CLUSTER_CHECK, 0, "ok"));
@@ -305,6 +305,80 @@ static void a_shard_that_the_sentinels_wait_for_is_not_called_degraded(void **st
     json_decref(status);
 }
 
+/* Asserts that the check prints one row for this status, given these rows of a sentinel. */
+static void assert_one_row(const char *fields, enum findings_view view, const char *level, const char *words)
+{
+    json_t *status = store_with(fields, NULL);
+    json_t *advice = view == VIEW_SENTINEL_CHECK ? json_object_get(status, "checks") : NULL;
+    json_t *rows = findings_for_check(status, status, &(struct findings_check){view, "", 9000, advice, true});
+    assert_int_equal(count_causes(status), 1);
+    assert_int_equal(json_array_size(rows), 1);
+    assert_string_equal(row_text(json_array_get(rows, 0), "level"), level);
+    if (!strstr(row_text(json_array_get(rows, 0), "text"), words))
+        fail_msg("no \"%s\" in: %s", words, row_text(json_array_get(rows, 0), "text"));
+    json_decref(rows);
+    json_decref(status);
+}
+
+#define MEMBERS(state, others)                                                                                         \
+    "'shards': [{'name': 's', 'monitored': true, 'state': '" state "', 'members': ["                                   \
+    "{'address': 'a:1', 'role': 'primary', 'state': 'serving', 'up': true, 'has_members_setting': true}," others "]}]"
+#define SENTINELS(second)                                                                                              \
+    ", 'checked_by': 'a:2', 'sentinels': [" UP("a:2", "sentinel") "," second "," UP("c:2", "sentinel") "]"
+#define CHECKS(field)                                                                                                  \
+    ", 'checks': [{'level': 'warning', " field "}, {'level': 'danger', " field "}, {'level': 'warning', " field "}]"
+
+static void a_check_has_one_row_for_a_cause_with_the_worst_level_of_its_consequences(void **state)
+{
+    (void)state;
+    const char *lost = MEMBERS("degraded", KILLED("b:1", "replica")) SENTINELS(KILLED("b:2", "sentinel"))
+        CHECKS("'unreachable': 'b:1'");
+    assert_one_row(lost, VIEW_SENTINEL_CHECK, "danger", "may not survive another failure: b does not reply");
+    assert_one_row(lost, VIEW_CLUSTER_CHECK, "warning", "`kv setup remove b`");
+
+    const char *full =
+        MEMBERS("degraded", DAEMON("b:1", "replica", "away") ", 'in_sync': false, 'disk_health': 'full'}")
+            CHECKS("'lagging': 'b:1'");
+    assert_one_row(full, VIEW_SENTINEL_CHECK, "danger", "its disk is full");
+    assert_one_row(full, VIEW_CLUSTER_CHECK, "fault", "its disk is full");
+
+    const char *copying =
+        MEMBERS("degraded", DAEMON("b:1", "replica", "copying") ", 'in_sync': false}") CHECKS("'lagging': 'b:1'");
+    assert_one_row(copying, VIEW_SENTINEL_CHECK, "danger", "full sync");
+
+    const char *blocked =
+        MEMBERS("ok", UP("b:1", "replica")) SENTINELS(UP("b:2", "sentinel")) CHECKS("'unreachable': 'b:2'");
+    assert_one_row(blocked, VIEW_SENTINEL_CHECK, "danger", "a cannot reach b:2;");
+
+    const char *hidden = MEMBERS("degraded", TIMED_OUT("b:1", "replica")) SENTINELS(UP("b:2", "sentinel"))
+        CHECKS("'unreachable': 'b:1'");
+    assert_one_row(hidden, VIEW_SENTINEL_CHECK, "danger", "firewall blocks b:1");
+
+    assert_one_row(SHARD("down", TIMED_OUT("a:1", "") "," TIMED_OUT("b:1", "")), VIEW_CLUSTER_CHECK, "fault",
+                   "Restore onto new hosts");
+}
+
+#define LAGGING_SHARD(name, primary, replica)                                                                          \
+    "{'name': '" name "', 'monitored': true, 'state': 'degraded', 'members': [" UP(primary, "primary") "," DAEMON(     \
+        replica, "replica", "copying") ", 'in_sync': false}]}"
+
+static void a_cause_does_not_take_the_level_of_another_of_its_kind(void **state)
+{
+    (void)state;
+    json_t *status =
+        store_with("'checks': [{'level': 'danger', 'lagging': 'b:1'}, {'level': 'warning', 'lagging': 'd:1'}], "
+                   "'shards': [" LAGGING_SHARD("s", "a:1", "b:1") "," LAGGING_SHARD("t", "c:1", "d:1") "]",
+                   NULL);
+    const struct findings_check check = {VIEW_SENTINEL_CHECK, "", 9000, json_object_get(status, "checks"), true};
+    json_t *rows = findings_for_check(status, status, &check);
+    assert_int_equal(json_array_size(rows), 2);
+    assert_string_equal(row_text(row_find(rows, "name", "s"), "level"), "danger");
+    assert_string_equal(row_text(row_find(rows, "name", "t"), "level"), "warning");
+    assert_non_null(row_find(json_object_get(status, "findings"), "cause_subject", "d:1"));
+    json_decref(rows);
+    json_decref(status);
+}
+
 static void a_mount_is_blocked_only_if_its_own_store_is_down(void **state)
 {
     (void)state;
@@ -354,6 +428,8 @@ int main(void)
         cmocka_unit_test(failed_hosts_are_one_finding_that_hides_no_other_cause),
         cmocka_unit_test(a_shard_that_lacks_its_data_is_not_attributed_to_a_failed_host),
         cmocka_unit_test(a_shard_that_the_sentinels_wait_for_is_not_called_degraded),
+        cmocka_unit_test(a_check_has_one_row_for_a_cause_with_the_worst_level_of_its_consequences),
+        cmocka_unit_test(a_cause_does_not_take_the_level_of_another_of_its_kind),
         cmocka_unit_test(a_mount_is_blocked_only_if_its_own_store_is_down),
         cmocka_unit_test(a_full_store_names_the_holder_of_removed_files_if_they_matter),
     };

@@ -24,8 +24,18 @@
 #define WRITTEN            REPLICA(SETTING("durability", "written", "default"))
 #define DISK(free, fields) REPLICA("'disk_reserved_bytes': 200, 'disk_free_bytes': " #free fields)
 #define LIMIT(fields)      STORE("'limits': [{'directory': 'web', 'used_bytes': 9, 'max_bytes': 10," fields "}]")
-#define LOST_REPLICA       PRIMARY("'has_members_setting': true") REPLICA("'state': 'down'")
-#define OUT_OF_SYNC        REPLICA("'in_sync': false")
+#define BUCKET(fields)                                                                                                 \
+    STORE("'buckets': [{'node': 'a:1', 'location': '/b', 'size_bytes': 900, 'max_size_bytes': 9216," fields "}]")
+#define BUCKET_MISSING BUCKET("'state': 'failing', 'never_bytes': 1, 'error': '/a;b is missing; mount it'")
+#define BUCKETS(primary, replica)                                                                                      \
+    STORE("'buckets': [{'node': 'a:1', 'location': '/b', 'error': '" primary "'},"                                     \
+          "            {'node': 'b:1', 'location': '/b', 'error': '" replica "'}]")
+#define NO_BUCKET               "'settings': {'max-size': ''}"
+#define UNMOVABLE(bytes, ratio) BUCKET("'unmovable_bytes': " #bytes ", 'used_ratio': " #ratio)
+#define LOST_REPLICA            PRIMARY("'has_members_setting': true") REPLICA("'state': 'down'")
+#define SUSPENDED(reason)       PRIMARY("'suspended': true, 'unready_reason': '" reason "'")
+#define UNREADY(reason)         REPLICA("'unready_reason': '" reason "'")
+#define OUT_OF_SYNC             REPLICA("'in_sync': false")
 
 static const char healthy[] =
     "'store': {'kind': 'cluster', 'time_ms': 100000, 'cluster': {'map': 5}},"
@@ -57,6 +67,16 @@ static const struct rule_case {
     {rule_shard_down, "loading its data", SHARD("'state': 'down'") PRIMARY("'state': 'loading'"), NULL, NULL},
     {rule_shard_down, "no serving primary", SHARD("'state': 'down', 'members': [{'role': 'primary', 'up': true}]"),
      SHARD("'state': 'down', 'members': [{'role': 'primary'}]"), NULL},
+    {rule_shard_down, "Restore onto new hosts", SHARD("'state': 'down', 'members': [{}, {}]"), NULL, NULL},
+    {rule_shard_down, NULL, NULL, SHARD("'state': 'down'") SUSPENDED("empty"), NULL},
+    {rule_not_serving, "serves no clients. a:1: empty", SUSPENDED("empty"),
+     SUSPENDED("empty") SHARD("'monitored': true"), "not-serving: danger fault danger unless-monitored"},
+    {rule_not_serving, "serves no clients: b:1 cannot reach a:2.",
+     SUSPENDED("waiting") UNREADY("joining: cannot reach a:2"), NULL, NULL},
+    {rule_not_ready, "b:1 of cache is not ready: no vote", UNREADY("no vote"),
+     UNREADY("lags") SHARD("'state': 'degraded'"), "not-ready: warning warning warning second-poll"},
+    {rule_not_ready, NULL, NULL, REPLICA("'unready_reason': 'full', 'disk_health': 'full'"), NULL},
+    {rule_too_few_in_sync, "Bring a replica back.", PRIMARY("'min_in_sync': 2") OUT_OF_SYNC, NULL, NULL},
     {rule_shard_lost, "is not shard 1", SHARD("'foreign': true, 'slots': 1"), SHARD("'foreign': false"),
      "shard-down: danger fault danger lingers"},
     {rule_two_primaries, "a:1 and b:1 both serve shard 1", SHARD("'served_by': ['a:1', 'b:1']"),
@@ -86,7 +106,7 @@ static const struct rule_case {
     {rule_daemon_down, "b:1 of cache is down", REPLICA("'state': 'down'"), PRIMARY("'state': 'down'"),
      "member-down: warning warning warning lingers unless-monitored"},
     {rule_daemon_down, "`kv forget`", REPLICA("'state': 'down'"), NULL, NULL},
-    {rule_daemon_down, "`kv setup remove HOST` (in a store without kv setup, `kv member", LOST_REPLICA, NULL, NULL},
+    {rule_daemon_down, "`kv setup remove b`", LOST_REPLICA, NULL, NULL},
     {rule_daemon_down, "Restore onto new hosts", LOST_REPLICA STORE("'sentinels': [{'state': 'down'}, {}]"), NULL,
      NULL},
     {rule_daemon_down, "p:1 is down", STORE("'proxies': [{'address': 'p:1', 'state': 'down'}]"), NULL, NULL},
@@ -126,10 +146,39 @@ static const struct rule_case {
     {rule_cache_too_small, "20% of them", CACHE("'hit_ratio': 0.79"), CACHE("'hit_ratio': 0.8"),
      "cache-too-small: warning warning warning lingers"},
     {rule_cache_too_small, "evicts 0.50 keys/s", CACHE("'hit_ratio': 0"), CACHE("'evicted_missed_ratio': 0.19"), NULL},
+    {rule_cache_too_small, "limit of 9.0 KiB", CACHE("'hit_ratio': 0") UNMOVABLE(750, 0.9),
+     CACHE("'hit_ratio': 0") BUCKET_MISSING, NULL},
+    {rule_cache_too_small, "max-size SIZE", CACHE("'hit_ratio': 0") UNMOVABLE(750, 0.9), NULL, NULL},
+    {rule_cache_too_small, "maxmemory SIZE` and in the options for the next start, or store less",
+     CACHE("'hit_ratio': 0") UNMOVABLE(750, 0.89), CACHE("'hit_ratio': 0") UNMOVABLE(750, 0.49), NULL},
+    {rule_bucket_failed, "cannot use its bucket: /a;b is missing", BUCKET_MISSING, BUCKET("'error': null"),
+     "bucket-failed: danger fault danger lingers"},
+    {rule_bucket_failed, "cannot move files to its bucket, and rejects writes: no space.",
+     BUCKET("'state': 'full', 'error': 'no space'") PRIMARY("'rejected_per_s': 1"), NULL, NULL},
+    {rule_bucket_failed, "b:1 of cache cannot use its bucket, which it needs after a failover: denied",
+     BUCKETS("", "denied"), BUCKETS("", "denied") REPLICA("'role': 'sub-replica'"), NULL},
+    {rule_bucket_failed, "a:1 of cache cannot use its bucket (nor can b:1): down", BUCKETS("down", "denied"),
+     BUCKETS("", ""), NULL},
+    {rule_bucket_unset, "b:1 of cache has no bucket, but a:1 has one", BUCKET("'error': null") REPLICA(NO_BUCKET),
+     REPLICA(NO_BUCKET), "bucket-unset: danger fault danger second-poll waits"},
+    {rule_bucket_unset, "b:1 of cache is too old", BUCKET("'error': null") REPLICA("'version': '0.5.0'"),
+     BUCKET("'error': null") REPLICA("'version': '0.6.0', 'state': 'loading'"), NULL},
+    {rule_bucket_unset, NULL, NULL, BUCKET("'error': null") REPLICA(NO_BUCKET ", 'role': 'sub-replica'"), NULL},
+    {rule_objects_lost, "1 object was missing or damaged in the bucket '/b'", BUCKET("'recently_lost': 1"),
+     BUCKET("'lost': 1, 'recently_lost': 0"), "objects-lost: warning warning warning"},
+    {rule_never_in_bucket, "still has 1 B below", BUCKET("'never_bytes': 1"), BUCKET("'never_bytes': 0"),
+     "never-in-bucket: warning warning warning precaution"},
+    {rule_never_in_bucket, "maxmemory SIZE", BUCKET("'never_bytes': 1, 'used_ratio': 1"), BUCKET_MISSING, NULL},
+    {rule_memory_too_small, "use 750 B of 1000 B", UNMOVABLE(750, 0.49), UNMOVABLE(749, 0.49),
+     "memory-too-small: warning warning warning"},
+    {rule_memory_too_small, "maxmemory SIZE", UNMOVABLE(750, 0.49), UNMOVABLE(750, 0.5), NULL},
     {rule_entry_dissolved, "could not keep 2 directories whole", PRIMARY("'dissolved_entries': 2"),
      PRIMARY("'dissolved_entries': 0"), "entry-dissolved: warning - -"},
+    {rule_entry_dissolved, "raise max-size or", PRIMARY("'dissolved_entries': 2") UNMOVABLE(0, 1), NULL, NULL},
     {rule_store_full, "evicts nothing", PRIMARY("'rejected_per_s': 0.1"), PRIMARY("'rejected_per_s': 0"),
      "store-full: danger fault danger lingers"},
+    {rule_store_full, "uses 900 B of 9.0 KiB", PRIMARY("'rejected_per_s': 1") UNMOVABLE(0, 1),
+     PRIMARY("'rejected_per_s': 1") BUCKET_MISSING, NULL},
     {rule_store_full, "is full", REJECTED(990000000, 1000000000), REJECTED(989999999, 1000000000), NULL},
     {rule_store_full, "is full", REJECTED(20000001, 21048576), REJECTED(20000000, 21048576), NULL},
     {rule_store_full, "is full", REJECTED(900, 1000), REJECTED(899, 1000), NULL},
@@ -287,7 +336,7 @@ struct level {
 static struct level check_level(const json_t *status, enum findings_view view, int64_t elapsed_ms, const char *words)
 {
     struct level level = {""};
-    json_t *rows = findings_for_check(status, status, &(struct findings_check){view, "", elapsed_ms});
+    json_t *rows = findings_for_check(status, status, &(struct findings_check){view, "", .elapsed_ms = elapsed_ms});
     const json_t *row = find_words(rows, words);
     if (rows)
         snprintf(level.text, sizeof level.text, "%s", row ? row_text(row, "level") : "-");
@@ -356,6 +405,8 @@ static void rejections_are_not_blamed_on_a_limit_that_was_just_raised(void **sta
 {
     (void)state;
     assert_false(matches(rule_store_full, PRIMARY("'rejected_per_s': 1"), PRIMARY("'max_bytes': 999"), ""));
+    assert_false(
+        matches(rule_store_full, PRIMARY("'rejected_per_s': 1") UNMOVABLE(0, 1), BUCKET("'max_size_bytes': 9215"), ""));
 }
 
 static void a_full_shard_points_to_one_that_is_at_most_half_as_full(void **state)
@@ -368,6 +419,20 @@ static void a_full_shard_points_to_one_that_is_at_most_half_as_full(void **state
     assert_false(matches(rule_store_full, BESIDE(51), "", "Other shards have room"));
 }
 
+static void a_higher_limit_is_saved_where_the_store_can_save_it(void **state)
+{
+    (void)state;
+#define FULL(fields)        PRIMARY("'rejected_per_s': 1, 'version': '0.5.0'" fields)
+#define AT_MAX_SIZE(source) FULL(", 'in_sync': null") BUCKET("'used_ratio': 1, 'max_size_source': '" source "'")
+    assert_true(matches(rule_store_full, AT_MAX_SIZE("saved"), FULL(""), "--save max-size"));
+    assert_true(matches(rule_store_full, AT_MAX_SIZE("command-line"), FULL(""), "set max-size SIZE` and in"));
+    assert_true(matches(rule_store_full, FULL(", 'in_sync': null"), FULL(""), "--save maxmemory"));
+    assert_true(matches(rule_store_full, FULL("") SHARD("'monitored': true"), FULL(""), "--save maxmemory"));
+    assert_true(matches(rule_store_full, FULL(""), FULL(""), "for the next start"));
+    assert_true(
+        matches(rule_store_full, FULL(", 'in_sync': null, 'mode': 'embedded'"), FULL(""), "for the next start"));
+}
+
 static void a_check_polls_again_only_if_a_counter_may_have_a_rate(void **state)
 {
     (void)state;
@@ -375,8 +440,31 @@ static void a_check_polls_again_only_if_a_counter_may_have_a_rate(void **state)
                                     REPLICA("'snapshots_failed': 1")};
     for (size_t i = 0; i < sizeof counters / sizeof counters[0]; i++) {
         json_t *status = status_with(counters[i]);
-        json_t *rows = findings_for_check(status, NULL, &(struct findings_check){VIEW_CLUSTER_CHECK, "", 0});
+        json_t *rows =
+            findings_for_check(status, NULL, &(struct findings_check){VIEW_CLUSTER_CHECK, "", .elapsed_ms = 0});
         assert_int_equal(rows == NULL, i > 0);
+        json_decref(rows);
+        json_decref(status);
+    }
+}
+
+static void a_bucket_that_fails_for_one_reason_is_one_finding(void **state)
+{
+    static const struct {
+        const char *overrides, *subject;
+    } failures[] = {
+        {BUCKETS("down", "down"), "a:1"},
+        {BUCKETS("the member b:1 cannot use it", "denied"), "b:1"},
+        {BUCKETS("the member b:10 is not connected", "denied"), "a:1"},
+        {BUCKETS("", "lacks the settings") REPLICA(NO_BUCKET) PRIMARY("'settings': {'max-size': '1gb'}"), "b:1"},
+        {BUCKET("'error': 'the member b:1 cannot use it'") REPLICA(NO_BUCKET), "b:1"},
+        {STORE("'buckets': [{'node': 'b:1', 'location': '/b', 'error': 'no owner'}]") PRIMARY(NO_BUCKET), "a:1"},
+    };
+    (void)state;
+    for (size_t i = 0; i < sizeof failures / sizeof failures[0]; i++) {
+        json_t *status = status_with(failures[i].overrides), *rows = apply_rules(status, status);
+        assert_int_equal(json_array_size(rows), 1);
+        assert_string_equal(row_text(json_array_get(rows, 0), "subject"), failures[i].subject);
         json_decref(rows);
         json_decref(status);
     }
@@ -390,7 +478,9 @@ int main(void)
         cmocka_unit_test(a_newer_map_is_no_fault_while_the_register_advances),
         cmocka_unit_test(rejections_are_not_blamed_on_a_limit_that_was_just_raised),
         cmocka_unit_test(a_full_shard_points_to_one_that_is_at_most_half_as_full),
+        cmocka_unit_test(a_higher_limit_is_saved_where_the_store_can_save_it),
         cmocka_unit_test(a_check_polls_again_only_if_a_counter_may_have_a_rate),
+        cmocka_unit_test(a_bucket_that_fails_for_one_reason_is_one_finding),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -99,7 +99,7 @@ static struct deferred *watch(struct session *session, const struct kv_ref *keys
         .deferred;
 }
 
-#define TEST(name) static void name(void **state __attribute__((unused)))
+#define TEST(name) static void name(void **)
 
 /* --- deep keys --- */
 

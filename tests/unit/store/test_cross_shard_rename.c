@@ -1,4 +1,5 @@
 /* Tests cross-shard renames with concurrent requests and with an unreachable target shard. */
+#include "kvcore/resp/keymap.h"
 #include "kvcore/store/ops/migrate_target.h"
 #include "kvcore/store/session/role_change.h"
 #include "kvcore/store/session/session_auth.h"
@@ -501,6 +502,81 @@ static void unknown_target_shard_triggers_a_slot_map_refresh(void **state)
     assert_int_equal(side->store.state.ownership.intents[0].to, 3);
 }
 
+static void invalid_cross_shard_requests_fail_as_on_one_shard(void **state)
+{
+    struct pair *pair = *state;
+    migrate_key(pair, "far");
+    put(pair, "m/a", "x");
+    struct kv_request rename = on_keys(KV_OP_RENAME, "m/a", "far");
+    rename.options = KV_OPT_EXCHANGE | KV_OPT_NOREPLACE;
+    assert_int_equal(run_routed(pair, rename), -EINVAL);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_LINK, "m", "far")), -EPERM);
+
+    rename.options = 0;
+    rename.inode = kv_ref_id(attr_of(pair, "m/a").id);
+    assert_int_equal(run_routed(pair, rename), -EINVAL);
+
+    rename = on_keys(KV_OP_RENAME, "m", "far");
+    rename.options = KV_OPT_KIND;
+    rename.name = bytes_of("file");
+    assert_int_equal(run_routed(pair, rename), -EISDIR);
+    rename.name = bytes_of("dir");
+    assert_int_equal(run_routed(pair, rename), -EINVAL);
+    expect_contents(pair, "m/a", "x");
+}
+
+static void resent_cross_shard_rename_gets_its_cached_reply(void **state)
+{
+    struct pair *pair = *state;
+    struct side *source = pair->sides;
+    const struct kv_request rename = on_keys(KV_OP_RENAME, "m/a", "far");
+    migrate_key(pair, "far");
+    put(pair, "m/a", "first");
+    struct session *session = resumable_session(source, 42);
+    session->message = 0x10000;
+    run_as(source, session, rename);
+    assert_true(pair->outcome.parks);
+    pair_run_until_idle(pair);
+
+    put(pair, "m/a", "second");
+    assert_int_equal(run_as(source, session, rename), 0);
+    assert_true(pair->outcome.replayed.len > 0);
+    expect_contents(pair, "far", "first");
+    expect_contents(pair, "m/a", "second");
+}
+
+static int transient_xattr(struct pair *pair, enum kv_op op, const char *dir)
+{
+    struct kv_request request = on_key(op, dir);
+    request.name = bytes_of(XATTR_TRANSIENT);
+    request.value = bytes_of(op == KV_OP_SETXATTR ? "1" : "");
+    return run_routed(pair, request);
+}
+
+static void transient_directory_stays_only_if_a_mount_has_moved_its_last_file(void **state)
+{
+    struct pair *pair = *state;
+    struct kv_request rename = on_keys(KV_OP_RENAME, "m/dir/a", "far");
+    migrate_key(pair, "far");
+    for (int is_by_mount = 0; is_by_mount < 2; is_by_mount++) {
+        put(pair, "m/dir/a", "x");
+        assert_int_equal(transient_xattr(pair, KV_OP_SETXATTR, "m/dir"), 0);
+        rename.options = is_by_mount ? KV_OPT_HOLD : 0;
+        assert_int_equal(run_routed(pair, rename), 0);
+        assert_int_equal(transient_xattr(pair, KV_OP_GETXATTR, "m/dir"), is_by_mount ? -ENODATA : 0);
+    }
+}
+
+static void renamed_directory_is_no_longer_transient(void **state)
+{
+    struct pair *pair = *state;
+    migrate_key(pair, "far");
+    put(pair, "m/dir/a", "x");
+    assert_int_equal(transient_xattr(pair, KV_OP_SETXATTR, "m/dir"), 0);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "m/dir", "far")), 0);
+    assert_int_equal(transient_xattr(pair, KV_OP_GETXATTR, "far"), -ENODATA);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -527,6 +603,10 @@ int main(void)
         PAIR_TEST(hidden_target_is_indistinguishable_from_a_missing_one),
         PAIR_TEST(owning_shard_checks_permissions_using_all_hard_links),
         PAIR_TEST(unknown_target_shard_triggers_a_slot_map_refresh),
+        PAIR_TEST(invalid_cross_shard_requests_fail_as_on_one_shard),
+        PAIR_TEST(resent_cross_shard_rename_gets_its_cached_reply),
+        PAIR_TEST(transient_directory_stays_only_if_a_mount_has_moved_its_last_file),
+        PAIR_TEST(renamed_directory_is_no_longer_transient),
     };
     return cmocka_run_group_tests_name("cross_shard_rename", tests, NULL, NULL);
 }

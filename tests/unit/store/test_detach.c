@@ -277,6 +277,36 @@ static void reclaiming_a_detached_directory_does_not_keep_its_contents(void **st
     assert_int_equal(fixture->store.state.tree->inode_count, 1);
 }
 
+/* Detaches the directory "0" after `expiring` has expired, reaps it, and returns the number of expired inodes. */
+static uint64_t reap_with_expired(struct fixture *fixture, const char *expiring)
+{
+    uint64_t before = fixture->store.stats.expired;
+    assert_int_equal(op(fixture, KV_OP_EXPIRE, expiring, 10), 0);
+    advance(fixture, 10);
+
+    struct effect detach = {.kind = EFFECT_DETACH, .dir = ROOT_ID, .name = bytes_of("0")};
+    assert_int_equal(tree_apply(fixture->store.state.tree, &detach), 0);
+    release_orphans(&fixture->store);
+    assert_int_equal(store_reap(&fixture->store, 100), 3);
+    return fixture->store.stats.expired - before;
+}
+
+static void reaped_inode_counts_as_expired_only_with_its_last_name(void **state)
+{
+    struct fixture *fixture = *state;
+    assert_int_equal(op(fixture, KV_OP_SET, "0/1/2", 0), 0);
+    assert_int_equal(reap_with_expired(fixture, "0/1"), 1);
+
+    assert_int_equal(op(fixture, KV_OP_SET, "0/1/2", 0), 0);
+    assert_int_equal(reap_with_expired(fixture, "0/1/2"), 1);
+
+    const struct kv_request link = {
+        .op = KV_OP_LINK, .inode = kv_ref_key(bytes_of("0/1/2")), .target = kv_ref_key(bytes_of("other"))};
+    assert_int_equal(op(fixture, KV_OP_SET, "0/1/2", 0), 0);
+    assert_int_equal(run(fixture, &link), 0);
+    assert_int_equal(reap_with_expired(fixture, "0/1/2"), 0);
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
@@ -286,6 +316,7 @@ int main(void)
         TEST(full_store_reclaims_memory_of_detached_directories),
         TEST(removal_of_a_detached_directory_resumes_after_restart),
         TEST(reclaiming_a_detached_directory_does_not_keep_its_contents),
+        TEST(reaped_inode_counts_as_expired_only_with_its_last_name),
     };
     return cmocka_run_group_tests_name("detach", tests, NULL, NULL);
 }

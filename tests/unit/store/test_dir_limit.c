@@ -478,6 +478,56 @@ static void lru_evicts_the_newest_files_of_a_limit_last(void **state)
     }
 }
 
+static void keep_limits_protects_a_limit_and_its_directory(void **state)
+{
+    (void)state;
+    open_limited(EVICT_NONE);
+    DO(MKDIR, key("a/plain"));
+    const struct bytes name = bytes_of(XATTR_LIMIT);
+    assert_int_equal(RUN(REMOVEXATTR, key("a"), .name = name, .options = KV_OPT_KEEP_LIMITS), -EPERM);
+    assert_int_equal(RUN(REMOVEXATTR, key("a/plain"), .name = name, .options = KV_OPT_KEEP_LIMITS), -ENODATA);
+
+    assert_int_equal(RUN(RMDIR, key("a"), .options = KV_OPT_KEEP_LIMITS), -ENOTEMPTY);
+    DO(RMDIR, key("a/plain"), .options = KV_OPT_KEEP_LIMITS);
+    assert_int_equal(RUN(RMDIR, key("a"), .options = KV_OPT_KEEP_LIMITS), -EPERM);
+}
+
+static void expired_files_make_room_before_any_victim(void **state)
+{
+    (void)state;
+    open_limited(EVICT_LRU);
+    put_files("a", 0, FITS / 4);
+    DO(SET, key("a/expired"), .value = ZEROS(MAX / 2), .options = KV_OPT_TTL, .ttl_ms = 1);
+    cache.now_ms += 2;
+    DO(SET, key("a/new"), .value = ZEROS(MAX / 2));
+    assert_int_equal(count_files("a", 0, FITS / 4), FITS / 4);
+}
+
+static int queue_set(void)
+{
+    const struct bytes args[] = {bytes_of("SET"), bytes_of("key"), ZEROS(5000)};
+    const struct kv_command command = {.info = &resp_specs[RESP_CMD_SET], .argv = args, .argc = 3};
+    struct kv_request request = resp_build(&builder, "SET key #5000");
+    request.command = &command;
+    return store_check_queued(&cache.store, &cache.session, &request, &cache.reply);
+}
+
+static void queued_write_is_rejected_only_if_no_memory_can_be_freed(void **state)
+{
+    (void)state;
+    open_limited(EVICT_NONE);
+    DO(SET, key("expires"), .options = KV_OPT_TTL, .ttl_ms = 1);
+    assert_int_equal(queue_set(), 0);
+    cache.store.options.memory_bytes_max = store_used(&cache.store);
+    assert_int_equal(queue_set(), -ENOSPC);
+
+    cache.now_ms += 2;
+    assert_int_equal(queue_set(), 0);
+
+    cache.store.role.readonly_reason = "the log has failed";
+    assert_int_equal(queue_set(), KV_READONLY);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -509,6 +559,9 @@ int main(void)
         LIMIT_TEST(lru_evicts_the_newest_files_of_a_limit_last),
         LIMIT_TEST(flush_keeps_limits),
         cmocka_unit_test(only_an_administrator_changes_a_limit),
+        LIMIT_TEST(keep_limits_protects_a_limit_and_its_directory),
+        LIMIT_TEST(expired_files_make_room_before_any_victim),
+        LIMIT_TEST(queued_write_is_rejected_only_if_no_memory_can_be_freed),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

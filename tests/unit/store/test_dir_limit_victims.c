@@ -150,6 +150,27 @@ static void small_writes_share_the_first_pass(void **state)
     assert_true(usage("a") <= 1920000);
 }
 
+/* The unit is older than "a/new", so it is the request's last lookup, but not its highest id. */
+static void unit_is_rejected_early_if_its_writes_also_fill_another_limit(void **state)
+{
+    (void)state;
+    open_limited(EVICT_LRU);
+    set_limit("b", "200000");
+    DO(MKDIR, key("b/units/one"), .options = KV_OPT_PARENTS);
+    assert_int_equal(SETTING(key("b/units"), XATTR_EVICT, "unit"), 0);
+    DO(MKDIR, key("a/new"));
+    put_files("a/new", 0, FITS);
+    put_files("b", 0, FITS);
+
+    for (unsigned i = 0; !cache.reply.error; i++) {
+        const struct kv_ref keys[] = {key("a/new/large%u", i), key("b/units/one/%u", i)};
+        const struct bytes values[] = {ZEROS(5000), ZEROS(5000)};
+        assert_true(i < FITS);
+        cache_run(&(struct kv_request){.op = KV_OP_MSET, .inodes = keys, .values = values, .inode_count = 2});
+    }
+    assert_in_range(count_files("b", 0, FITS), FITS / 2, FITS * 3 / 4);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -162,6 +183,7 @@ int main(void)
         LIMIT_TEST(volatile_ttl_keeps_the_directory_that_expires_last),
         cmocka_unit_test(new_policy_does_not_use_the_old_cutoff),
         LIMIT_TEST(small_writes_share_the_first_pass),
+        LIMIT_TEST(unit_is_rejected_early_if_its_writes_also_fill_another_limit),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -5,6 +5,8 @@
 
 #include <cmocka.h>
 
+#include "kvcore/resp/keymap.h"
+#include "kvcore/store/exec/transient_dirs.h"
 #include "kvcore/tree/dir_policy.h"
 #include "tests/support/cache_fixture.h"
 
@@ -269,6 +271,221 @@ static void a_locked_file_outlives_its_default_ttl(void **state)
     assert_false(exists(key("dir/lock")));
 }
 
+/* --- transient directories --- */
+
+static void make_transient(const char *dir)
+{
+    DO(MKDIR, key("%s", dir));
+    assert_int_equal(SETTING(key("%s", dir), XATTR_TRANSIENT, "1"), 0);
+}
+
+static void sweep_passes(int count)
+{
+    for (int i = 0; i < count; i++) {
+        cache.now_ms += 500;
+        transient_dirs_sweep(&cache.store, 100);
+    }
+}
+
+static void only_a_directory_below_the_root_can_be_transient(void **state)
+{
+    (void)state;
+    DO(SET, key("file"));
+    assert_int_equal(SETTING(key("file"), XATTR_TRANSIENT, "1"), -EINVAL);
+    assert_int_equal(SETTING(kv_ref_id(ROOT_ID), XATTR_TRANSIENT, "1"), -EINVAL);
+    assert_int_equal(SETTING(key("dir"), XATTR_TRANSIENT, "0"), -EINVAL);
+    assert_int_equal(RUN(GETXATTR, key("dir"), .name = bytes_of(XATTR_TRANSIENT)), -ENODATA);
+    make_transient("t");
+    DO(GETXATTR, key("t"), .name = bytes_of(XATTR_TRANSIENT));
+}
+
+static void the_second_pass_removes_an_empty_transient_directory_and_its_emptied_parents(void **state)
+{
+    (void)state;
+    make_transient("dir/a");
+    make_transient("dir/a/b");
+    sweep_passes(1);
+    assert_int_equal(transient_dirs_sweep(&cache.store, 100), 0); /* the next pass is not due yet */
+    assert_true(exists(key("dir/a/b")));
+
+    sweep_passes(1);
+    assert_false(exists(key("dir/a")));
+    assert_true(exists(key("dir")));
+}
+
+static void a_pass_continues_after_a_full_slice(void **state)
+{
+    (void)state;
+    make_transient("a");
+    make_transient("b");
+    sweep_passes(1);
+    cache.now_ms += 500;
+    transient_dirs_sweep(&cache.store, 2);
+    assert_int_equal(exists(key("a")) + exists(key("b")), 1);
+    transient_dirs_sweep(&cache.store, 2);
+    assert_false(exists(key("a")) || exists(key("b")));
+}
+
+static void a_transient_directory_stays_while_it_is_locked_or_has_a_setting(void **state)
+{
+    (void)state;
+    make_transient("locked");
+    make_transient("locked_value");
+    make_transient("configured");
+    DO(SET, key("locked_value/@value"));
+    DO(LOCK, key("locked"));
+    DO(LOCK, key("locked_value"));
+    assert_int_equal(SETTING(key("configured"), XATTR_EVICT, "never"), 0);
+    sweep_passes(3);
+    assert_true(exists(key("locked")) && exists(key("locked_value/@value")));
+
+    DO(UNLOCK, key("locked"));
+    sweep_passes(1);
+    assert_false(exists(key("locked")));
+    assert_true(exists(key("configured")));
+}
+
+static void a_transient_directory_is_replaced_by_its_value(void **state)
+{
+    (void)state;
+    make_transient("dir/a");
+    DO(SET, key("dir/a/@value"), .value = bytes_of("v"));
+    sweep_passes(2);
+    DO(GET, key("dir/a"));
+    assert_true(bytes_equal(kv_reply_bytes(&cache.reply), bytes_of("v")));
+}
+
+static void a_transient_directory_stays_if_its_value_would_become_another_key(void **state)
+{
+    (void)state;
+    make_transient("dir/@value");
+    DO(SET, key("dir/@value/@value"));
+    make_transient("not_a_file");
+    DO(MKDIR, key("not_a_file/@value"));
+    sweep_passes(3);
+    assert_true(exists(key("dir/@value/@value")) && exists(key("not_a_file/@value")));
+}
+
+static void a_transient_directory_stays_once_a_mount_has_emptied_it(void **state)
+{
+    (void)state;
+    make_transient("by_mount");
+    make_transient("by_client");
+    DO(SET, key("by_mount/file"));
+    DO(SET, key("by_client/file"));
+    DO(UNLINK, key("by_mount/file"), .options = KV_OPT_HOLD);
+    DO(UNLINK, key("by_client/file"));
+    sweep_passes(2);
+    assert_true(exists(key("by_mount")));
+    assert_false(exists(key("by_client")));
+}
+
+/* --- default ACLs --- */
+
+#define ACL_OWNER "\2\0\0\0\1\0\7\0\377\377\377\377"
+#define ACL_GROUP "\4\0\5\0\377\377\377\377"
+#define ACL_OTHER "\40\0\0\0\377\377\377\377"
+
+/* Both have the mode 0750. The second adds a named user and a mask. */
+static const char minimal_acl[] = ACL_OWNER ACL_GROUP ACL_OTHER;
+static const char extended_acl[] = ACL_OWNER "\2\0\7\0\1\0\0\0" ACL_GROUP "\20\0\5\0\377\377\377\377" ACL_OTHER;
+
+#define SET_ACL(ref, xattr, acl) RUN(SETXATTR, ref, .name = bytes_of(xattr), .value = bytes_make(acl, sizeof acl - 1))
+
+static void expect_acls(const char *text, uint32_t mode, bool has_access, bool has_default)
+{
+    DO(STAT, key("%s", text));
+    assert_int_equal(cache.reply.attr.mode & 0777, mode);
+    assert_int_equal(RUN(GETXATTR, key("%s", text), .name = bytes_of(ACL_ACCESS)), has_access ? 0 : -ENODATA);
+    assert_int_equal(RUN(GETXATTR, key("%s", text), .name = bytes_of(ACL_DEFAULT)), has_default ? 0 : -ENODATA);
+}
+
+static void new_inodes_inherit_the_default_acl(void **state)
+{
+    (void)state;
+    assert_int_equal(SET_ACL(key("dir"), ACL_DEFAULT, extended_acl), 0);
+    DO(MKDIR, key("dir/sub"));
+    DO(SET, key("dir/file"));
+    expect_acls("dir/sub", 0750, true, true);
+    expect_acls("dir/file", 0640, true, false);
+    assert_int_equal(SET_ACL(key("dir/file"), ACL_DEFAULT, minimal_acl), -EACCES);
+
+    assert_int_equal(SET_ACL(key("dir"), ACL_DEFAULT, minimal_acl), 0);
+    DO(SET, key("dir/plain"));
+    expect_acls("dir/plain", 0640, false, false);
+}
+
+static void an_access_acl_is_stored_only_if_the_mode_cannot_express_it(void **state)
+{
+    (void)state;
+    assert_int_equal(SET_ACL(key("dir"), ACL_ACCESS, ACL_OWNER), -EINVAL);
+    assert_int_equal(SET_ACL(key("dir"), ACL_ACCESS, extended_acl), 0);
+    expect_acls("dir", 0750, true, false);
+    for (int i = 0; i < 2; i++) {
+        assert_int_equal(SET_ACL(key("dir"), ACL_ACCESS, minimal_acl), 0);
+        expect_acls("dir", 0750, false, false);
+    }
+}
+
+/* --- removed and expired directories --- */
+
+static void only_a_live_directory_has_a_parent(void **state)
+{
+    (void)state;
+    DO(SET, key("file"));
+    assert_int_equal(RUN(STAT, key("file"), .options = KV_OPT_PARENT), -ENOTDIR);
+    DO(STAT, kv_ref_id(ROOT_ID), .options = KV_OPT_PARENT);
+    assert_int_equal(cache.reply.attr.id, ROOT_ID);
+
+    DO(STAT, key("dir"));
+    const struct kv_ref dir = kv_ref_id(cache.reply.attr.id);
+    DO(STAT, dir, .options = KV_OPT_PARENT);
+    assert_int_equal(cache.reply.attr.id, ROOT_ID);
+    DO(RMDIR, key("dir"), .options = KV_OPT_HOLD);
+    assert_int_equal(RUN(STAT, dir, .options = KV_OPT_PARENT), -ENOENT);
+}
+
+static void the_link_count_of_a_large_directory_omits_its_expired_subdirectories(void **state)
+{
+    (void)state;
+    for (int i = 0; i < 20; i++)
+        DO(MKDIR, key("dir/%d", i));
+    DO(MKDIR, key("other"));
+    DO(EXPIRE, key("dir/0"), .ttl_ms = 1);
+    DO(EXPIRE, key("dir/1"), .ttl_ms = 1);
+    DO(EXPIRE, key("other"), .ttl_ms = 1);
+    cache.now_ms += 2;
+    DO(STAT, key("dir"));
+    assert_int_equal(cache.reply.attr.nlink, 2 + 18);
+}
+
+/* --- modes --- */
+
+static void the_umask_applies_unless_there_is_a_default_acl(void **state)
+{
+    (void)state;
+    assert_int_equal(SET_ACL(key("dir"), ACL_DEFAULT, minimal_acl), 0);
+    DO(MKDIR, key("masked"), .options = KV_OPT_MODE | KV_OPT_UMASK, .mode = 0777, .umask = 077);
+    DO(MKDIR, key("dir/sub"), .options = KV_OPT_MODE | KV_OPT_UMASK, .mode = 0777, .umask = 077);
+    expect_acls("masked", 0700, false, false);
+    expect_acls("dir/sub", 0750, false, true);
+}
+
+static void a_truncating_write_drops_setuid_and_renews_the_default_ttl(void **state)
+{
+    (void)state;
+    assert_int_equal(SETTING(key("dir"), XATTR_DEFAULT_TTL, "10"), 0);
+    DO(SET, key("dir/file"), .value = ZEROS(100));
+    DO(SETATTR, key("dir/file"), .options = KV_OPT_MODE, .mode = 04755);
+    advance_ms(9000);
+
+    DO(WRITE, key("dir/file"), .options = KV_OPT_TRUNCATE | KV_OPT_DROP_SETID, .value = ZEROS(1));
+    advance_ms(9000);
+    DO(STAT, key("dir/file"));
+    assert_int_equal(cache.reply.attr.mode & 07777, 0755);
+    assert_int_equal(cache.reply.attr.size, 1);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, cache_close)
 
 int main(void)
@@ -286,6 +503,19 @@ int main(void)
         TEST(a_locked_file_outlives_its_default_ttl),
         TEST(created_and_replaced_files_get_the_nearest_default_ttl),
         TEST(a_file_that_is_moved_in_gets_the_default_ttl_unless_it_has_an_expiry),
+        TEST(only_a_directory_below_the_root_can_be_transient),
+        TEST(the_second_pass_removes_an_empty_transient_directory_and_its_emptied_parents),
+        TEST(a_pass_continues_after_a_full_slice),
+        TEST(a_transient_directory_stays_while_it_is_locked_or_has_a_setting),
+        TEST(a_transient_directory_is_replaced_by_its_value),
+        TEST(a_transient_directory_stays_if_its_value_would_become_another_key),
+        TEST(a_transient_directory_stays_once_a_mount_has_emptied_it),
+        TEST(new_inodes_inherit_the_default_acl),
+        TEST(an_access_acl_is_stored_only_if_the_mode_cannot_express_it),
+        TEST(only_a_live_directory_has_a_parent),
+        TEST(the_link_count_of_a_large_directory_omits_its_expired_subdirectories),
+        TEST(the_umask_applies_unless_there_is_a_default_acl),
+        TEST(a_truncating_write_drops_setuid_and_renews_the_default_ttl),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -402,6 +402,185 @@ static void symlinks_and_unused_directories_cannot_fill_a_cache(void **state)
     cache_close(state);
 }
 
+/* --- an embedded mount --- */
+
+static struct {
+    struct store_holder holder;
+    struct session session;
+    uint64_t open_id;
+} mount;
+
+static bool is_open(struct store_holder *holder, uint64_t id)
+{
+    (void)holder;
+    return id == mount.open_id;
+}
+
+static bool is_cached(struct store_holder *holder, uint64_t id, bool recall)
+{
+    (void)holder, (void)id, (void)recall;
+    return false;
+}
+
+static void query_open_inodes(struct store_holder *holder) { (void)holder; }
+
+static enum store_busy is_busy(struct store_holder *holder, uint64_t id, enum store_reader_wait wait)
+{
+    (void)holder, (void)id, (void)wait;
+    return BUSY_NONE;
+}
+
+/* Starts a mount that has the key open, but has not reported that. */
+static void open_in_mount(const char *text)
+{
+    DO(STAT, key("%s", text));
+    mount.open_id = cache.reply.attr.id;
+    mount.holder = (struct store_holder){is_open, is_cached, query_open_inodes, &mount.session, is_busy};
+    store_session_begin(&cache.store, &mount.session);
+    cache.store.holder = &mount.holder;
+}
+
+static bool is_allocated(void) { return tree_find(cache.store.state.tree, mount.open_id); }
+
+static void expect_freed_by_unmount(void)
+{
+    assert_true(is_allocated());
+    store_session_end(&cache.store, &mount.session);
+    cache.store.holder = NULL;
+    assert_false(is_allocated());
+}
+
+/* A second mount, which uses the store's socket, sends the option `hold`. */
+static void an_open_file_outlives_the_session_that_removes_it(void **state)
+{
+    for (int i = 0; i < 4; i++, cache_close(state)) {
+        struct kv_request removal = {.op = KV_OP_UNLINK, .inode = key("open")};
+        if (i & 1)
+            removal = (struct kv_request){.op = KV_OP_RENAME, .inode = key("new"), .target = key("open")};
+        removal.options = i & 2 ? KV_OPT_HOLD : 0;
+
+        struct session other;
+        cache_open(EVICT_NONE);
+        DO(SET, key("open"), .value = ZEROS(VALUE));
+        DO(SET, key("new"));
+        open_in_mount("open");
+
+        store_session_begin(&cache.store, &other);
+        store_execute(&cache.store, &other, &removal, &cache.reply);
+        assert_int_equal(cache.reply.error, 0);
+        store_session_end(&cache.store, &other);
+        expect_freed_by_unmount();
+    }
+}
+
+static void an_open_file_that_keeps_a_name_is_not_held(void **state)
+{
+    cache_open(EVICT_NONE);
+    DO(SET, key("open"));
+    DO(SET, key("other"));
+    DO(LINK, key("open"), .target = key("link"));
+    open_in_mount("open");
+
+    DO(UNLINK, key("link"));
+    DO(RENAME, key("other"), .target = key("open"), .options = KV_OPT_EXCHANGE);
+    assert_int_equal(mount.session.held.count, 0);
+
+    DO(UNLINK, key("other"));
+    expect_freed_by_unmount();
+    cache_close(state);
+}
+
+/* --- a lowered limit --- */
+
+static int shrink_to(uint64_t bytes)
+{
+    int rc, calls = 0;
+    cache.store.options.memory_bytes_max = bytes;
+    while ((rc = eviction_shrink(&cache.store)) == -EINPROGRESS)
+        assert_true(++calls < 1000);
+    return rc;
+}
+
+static void shrinking_stops_at_the_limit(void **state)
+{
+    cache_open(EVICT_LRU);
+    fill(CAPACITY / 2);
+    assert_int_equal(shrink_to(LIMIT / 4), 0);
+    assert_in_range(store_used(&cache.store), LIMIT / 4 - 4 * VALUE, LIMIT / 4);
+    cache_close(state);
+}
+
+static void shrinking_without_a_policy_removes_nothing(void **state)
+{
+    cache_open(EVICT_NONE);
+    fill(CAPACITY / 2);
+    assert_int_equal(shrink_to(LIMIT / 4), 0);
+    assert_int_equal(count_filled(), CAPACITY / 2);
+    cache_close(state);
+}
+
+static void shrinking_removes_expired_files_before_any_victim(void **state)
+{
+    cache_open(EVICT_LRU);
+    fill(100);
+    DO(SET, key("expired"), .value = ZEROS(LIMIT / 2), .options = KV_OPT_TTL, .ttl_ms = 1);
+    cache.now_ms += 2;
+    assert_int_equal(shrink_to(LIMIT / 4), 0);
+    assert_false(exists(key("expired")));
+    assert_int_equal(count_filled(), 100);
+    cache_close(state);
+}
+
+/* There are more files than one call examines. */
+static void shrinking_ends_if_all_files_are_protected(void **state)
+{
+    cache_open(EVICT_LRU);
+    fill(CAPACITY / 2);
+    assert_int_equal(SETTING(key("fill"), XATTR_EVICT, "never"), 0);
+    assert_int_equal(shrink_to(LIMIT / 4), 0);
+    assert_int_equal(count_filled(), CAPACITY / 2);
+    cache_close(state);
+}
+
+static void a_victim_that_stays_open_counts_as_used_again_after_two_seconds(void **state)
+{
+    cache_open(EVICT_LRU);
+    DO(SET, key("open"), .value = ZEROS(LIMIT / 100));
+    open_in_mount("open");
+    uint64_t used = store_used(&cache.store);
+
+    assert_int_not_equal(shrink_to(used - LIMIT / 200), -EINPROGRESS);
+    assert_false(exists(key("open")));
+    assert_true(eviction_draining_bytes(&cache.store.eviction) >= LIMIT / 100);
+
+    cache.now_ms += 2000;
+    eviction_end_draining_periods(&cache.store);
+    assert_int_equal(eviction_draining_bytes(&cache.store.eviction), 0);
+    expect_freed_by_unmount();
+    cache_close(state);
+}
+
+/* --- advice --- */
+
+static void a_rejected_write_gets_advice_that_fits_the_policy(void **state)
+{
+    static const char *const advice[] = {[EVICT_NONE] = "choose a maxmemory-policy",
+                                         [EVICT_LRU] = "the rest is locked",
+                                         [EVICT_LFU] = "the rest is locked",
+                                         [EVICT_TTL] = "volatile-ttl evicts only"};
+    for (size_t policy = 0; policy < sizeof advice / sizeof advice[0]; policy++, cache_close(state)) {
+        cache_open((enum evict_policy)policy);
+        assert_int_equal(RUN(SET, key("large"), .value = ZEROS(LIMIT)), -ENOSPC);
+        assert_non_null(strstr(cache.reply.text, policy == EVICT_NONE ? advice[policy] : "would displace too much"));
+
+        DO(MKDIR, key("kept"));
+        assert_int_equal(SETTING(key("kept"), XATTR_EVICT, "never"), 0);
+        for (int i = 0; RUN(SET, key("kept/%d", i), .value = ZEROS(VALUE)) == 0; i++)
+            assert_true(i < 2 * CAPACITY);
+        assert_non_null(strstr(cache.reply.text, advice[policy]));
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -424,6 +603,14 @@ int main(void)
         cmocka_unit_test(without_a_policy_only_implicit_directories_are_reclaimed_and_only_when_full),
         cmocka_unit_test(directories_that_programs_rely_on_are_not_evicted),
         cmocka_unit_test(symlinks_and_unused_directories_cannot_fill_a_cache),
+        cmocka_unit_test(an_open_file_outlives_the_session_that_removes_it),
+        cmocka_unit_test(an_open_file_that_keeps_a_name_is_not_held),
+        cmocka_unit_test(shrinking_stops_at_the_limit),
+        cmocka_unit_test(shrinking_without_a_policy_removes_nothing),
+        cmocka_unit_test(shrinking_removes_expired_files_before_any_victim),
+        cmocka_unit_test(shrinking_ends_if_all_files_are_protected),
+        cmocka_unit_test(a_victim_that_stays_open_counts_as_used_again_after_two_seconds),
+        cmocka_unit_test(a_rejected_write_gets_advice_that_fits_the_policy),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

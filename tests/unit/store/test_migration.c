@@ -622,6 +622,63 @@ static void serving_shard_pauses_between_purge_steps(void **state)
     assert_false(source->store.runtime.is_purged);
 }
 
+static void waiting_lock_request_is_redirected_only_if_its_file_migrates(void **state)
+{
+    struct pair *pair = *state;
+    struct side *first = pair->sides;
+    struct session *holder = resumable_session(first, 42);
+    struct deferred *waits[2];
+    for (int i = 0; i < 2; i++) {
+        const char *key = i ? "m/a" : "stays";
+        struct kv_request lock = on_key(KV_OP_LOCK, key);
+        put(pair, key, "x");
+        assert_int_equal(run_as(first, holder, lock), 0);
+        lock.options = KV_OPT_WAIT;
+        assert_int_equal(run_at(first, lock), 0);
+        waits[i] = pair->outcome.deferred;
+    }
+
+    migrate_key(pair, "m");
+    assert_false(waits[0]->ready);
+    assert_ptr_equal(deferred_queue_next_of(&first->store.deferred, false), waits[1]);
+    deferred_build_reply(waits[1], &pair->reply);
+    assert_int_equal(pair->reply.error, KV_MOVED);
+    assert_true(bytes_equal(pair->reply.primary, bytes_of("a:1")));
+    deferred_free(waits[1]);
+}
+
+/* Both values are too large to be forwarded in one effect. */
+static void large_set_during_a_migration_truncates_the_copy_and_a_large_write_does_not(void **state)
+{
+    enum { LARGE_BYTES = 3 << 20 };
+    static char zeros[LARGE_BYTES];
+    struct pair *pair = *state;
+    struct kv_request grow = on_key(KV_OP_SETATTR, "m/set");
+    grow.options = KV_OPT_SIZE;
+    grow.size = 2 * LARGE_BYTES;
+    struct kv_request change = on_key(KV_OP_SET, "m/set");
+    change.value = bytes_make(zeros, sizeof zeros);
+    for (int i = 0; i < 2; i++) {
+        const char *key = i ? "m/written" : "m/set";
+        put(pair, key, "x");
+        grow.inode = kv_ref_key(bytes_of(key));
+        assert_int_equal(run_routed(pair, grow), 0);
+    }
+
+    start_migration(pair, "m");
+    pair_step(pair);
+    assert_int_equal(run_at(pair->sides, change), 0);
+    change.op = KV_OP_WRITE;
+    change.inode = grow.inode;
+    assert_int_equal(run_at(pair->sides, change), 0);
+    assert_false(pair->outcome.parks);
+
+    pair_run_until_idle(pair);
+    assert_ptr_equal(owner_of(pair, "m"), &pair->sides[1]);
+    assert_int_equal(attr_of(pair, "m/set").size, LARGE_BYTES);
+    assert_int_equal(attr_of(pair, "m/written").size, 2 * LARGE_BYTES);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -654,6 +711,8 @@ int main(void)
         PAIR_TEST(stream_that_touches_another_slot_is_rejected),
         PAIR_TEST(corrupt_stream_leaves_a_valid_tree),
         PAIR_TEST(serving_shard_pauses_between_purge_steps),
+        PAIR_TEST(waiting_lock_request_is_redirected_only_if_its_file_migrates),
+        PAIR_TEST(large_set_during_a_migration_truncates_the_copy_and_a_large_write_does_not),
     };
     return cmocka_run_group_tests_name("migration", tests, NULL, NULL);
 }

@@ -339,6 +339,28 @@ static void a_full_disk_allows_reads_and_deletes(void **state)
     cache.store.storage = NULL;
 }
 
+static int admit_small_values(struct store_storage *storage, const struct storage_need *need, struct kv_reply *reply)
+{
+    (void)storage, (void)reply;
+    return need->data_bytes < 900000 ? 0 : -EDQUOT;
+}
+
+static void a_copy_needs_disk_space_for_its_value(void **state)
+{
+    (void)state;
+    struct store_storage disk = {.admit = admit_small_values};
+    cache.store.options.allows_scripts = true;
+    EXPECT("MSET large #1000000 small 1", "+OK");
+    cache.store.storage = &disk;
+
+    EXPECT("COPY small a", ":1");
+    EXPECT("COPY large b", "EDQUOT");
+    EXPECT("EXEC;COPY large b", "EDQUOT");
+    EXPECT("EVAL return\tredis.call('copy','large','b') 0", "-ERR This Redis command is not allowed from script: copy");
+    EXPECT("EXISTS b", ":0");
+    cache.store.storage = NULL;
+}
+
 /* Fails each allocation of the tree in turn. A key may be left out, but is never created incompletely. */
 static void a_failed_allocation_leaves_no_incomplete_key(void **state)
 {
@@ -477,6 +499,7 @@ int main(void)
         TEST(the_renames_of_a_transaction_are_admitted),
         cmocka_unit_test_setup_teardown(a_cache_evicts_for_a_whole_transaction, setup_lru, teardown),
         TEST(a_full_disk_allows_reads_and_deletes),
+        TEST(a_copy_needs_disk_space_for_its_value),
         TEST(a_failed_allocation_leaves_no_incomplete_key),
         TEST(malformed_requests_change_nothing),
         TEST(commands_count_as_the_operations_of_their_meaning),

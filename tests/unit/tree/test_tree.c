@@ -109,7 +109,7 @@ static void effect_of_unknown_kind_is_rejected(void **state)
     assert_non_null(tree);
     struct effect effect = {.id = ROOT_ID};
     assert_int_equal(tree_apply(tree, &effect), -EINVAL);
-    effect.kind = (enum effect_kind)(EFFECT_SLOT_OWNERSHIP + 1);
+    effect.kind = (enum effect_kind)(EFFECT_DOWNLOADED + 1);
     assert_int_equal(tree_apply(tree, &effect), -EINVAL);
     tree_free(tree);
     tree_free(NULL);
