@@ -18,6 +18,22 @@ existingSecret: ""
 # A separate Secret with ca.crt, tls.crt and tls.key, as cert-manager issues it. The other then needs only `password`.
 existingTlsSecret: ""
 
+# With a URL, the store is a cache that evicts files (allkeys-lru), and keeps the contents of most of them in S3.
+bucket:
+  # s3://BUCKET/PREFIX
+  url: ""
+  # Required: the limit for the whole cache, such as 200gb.
+  maxSize: ""
+  # Required: a Secret whose key `credentials` has the format of ~/.aws/credentials. The nodes follow its changes.
+  existingSecret: ""
+  # Verifies the S3 server with the key ca.crt of that Secret.
+  privateCa: false
+  # Required: the S3 server, as https://HOST[:PORT].
+  endpoint: ""
+  # Empty selects the default of the setting s3-region or s3-addressing in kvcored.conf(5).
+  region: ""
+  addressing: ""
+
 # Creates a ResourceQuota that admits the pods of the priority classes system-*. GKE rejects them without one.
 # With null, the chart creates it only on GKE.
 priorityQuota: null
@@ -60,7 +76,11 @@ mount:
   options: umask=000
   # Empty keeps the installed image, which must stay available for new hosts.
   keeperImage: ""
-  # The existing namespaces that get a claim for the mount. Empty selects the release's namespace.
+  # Claims that each have their own directory, claims/NAMESPACE/NAME, and an enforced size. The namespaces must exist.
+  # A size is a whole number with Mi, Gi, Ti, M, G or T. For example: [{namespace: ci, name: ccache, size: 500Mi}]
+  claims: []
+  # Instead of `claims`: the existing namespaces that get a claim for the whole store, and so share all files.
+  # If both are empty, the release's namespace gets such a claim.
   namespaces: []
   resources:
     requests: {cpu: 50m, memory: 128Mi}

@@ -70,7 +70,8 @@ END
     docker import -c 'ENTRYPOINT ["/bin/catatonit", "-P"]' image.tar pause:1
     start_daemon containerd --config containerd.toml --root /data/containerd
     eventually ctr version
-    docker save kvfs:1 kvfs:2 kvfs:0.3.0 pause:1 | ctr --namespace k8s.io images import -
+    docker import -c 'ENV PATH=/usr/bin:/bin' -c 'WORKDIR /project' builder.tar my-builder:1
+    docker save kvfs:1 kvfs:2 kvfs:0.3.0 pause:1 my-builder:1 | ctr --namespace k8s.io images import -
 }
 
 start_kubelet() {

@@ -1,5 +1,6 @@
 # The steps and assertions that the Compose and Kubernetes tests share. Each test defines writer_log, in_writer,
 # in_node and diagnose, and the proxy's host REDIS_HOST, with the files PASSWORD_FILE and CA_FILE of a node.
+# writer_directory is the prefix of the application's keys, if its volume is not the whole store.
 
 # step FUNCTION: ends the run if the function fails, because each step depends on the previous ones.
 step() {
@@ -48,7 +49,7 @@ expect_writer() {
     [ "$(count_writes 'acknowledged 1$')" -eq 1 ]
     [ "$(count_writes failed)" -le "${1:-0}" ]
     # The mount's cache could hide a loss, so also read from the store.
-    in_node kv get appended | tr ' ' '\n' >stored
+    in_node kv get "${writer_directory-}appended" | tr ' ' '\n' >stored
     [ -z "$(sed -n 's/^acknowledged //p' writer.log | grep -vxFf stored)" ]
     in_writer writer check <writer.log
     eventually in_node kv cluster check

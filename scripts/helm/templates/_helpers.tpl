@@ -122,6 +122,29 @@ secret: {secretName: {{ include "kvfs.secret" . }}, defaultMode: 0440}
 /run/kvfs-helm/{{ .Release.Namespace }}.{{ include "kvfs.fullname" . }}
 {{- end }}
 
+{{/* Checks mount.claims, and returns it as JSON, with each claim's directory and its size in bytes. */}}
+{{- define "kvfs.claims" -}}
+{{- if and .Values.mount.claims .Values.mount.namespaces }}
+{{- fail "`mount.claims` cannot be combined with `mount.namespaces`, whose pods can change every claim; remove one" }}
+{{- end }}
+{{- $units := dict "M" 1e6 "G" 1e9 "T" 1e12 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
+{{- $claims := dict }}
+{{- range .Values.mount.claims }}
+{{- $id := print .namespace "/" .name }}
+{{- if hasKey $claims $id }}
+{{- fail (printf "`mount.claims` lists %s twice; remove one" $id) }}
+{{- end }}
+{{- if not (regexMatch "^[1-9][0-9]{0,5}[MGT]i?$" (toString .size)) }}
+{{- fail (printf "the claim %s has the size %v; use 1 to 999999 with Mi, Gi, Ti, M, G or T, as in 5Gi" $id .size) }}
+{{- end }}
+{{- $bytes := mul (regexFind "[0-9]+" .size) (regexFind "[MGT]i?" .size | get $units) }}
+{{- $_ := set $claims $id (merge (dict "directory" (print "claims/" $id) "bytes" (toString $bytes)) .) }}
+{{- end }}
+{{- $sorted := list }}
+{{- range $claims }}{{ $sorted = append $sorted . }}{{ end }}
+{{- toJson $sorted }}
+{{- end }}
+
 {{/* The environment of kv. The daemons read the password from its file, which follows changes of the Secret. */}}
 {{- define "kvfs.clientEnv" -}}
 - {name: KV_STORE, value: {{ include "kvfs.url" . | quote }}}

@@ -7,6 +7,10 @@
 {{- if and .Values.existingTlsSecret (not .Values.tls) }}
 {{- fail "`existingTlsSecret` needs `tls: true`" }}
 {{- end }}
+{{- $bucket := .Values.bucket | default dict }}
+{{- if and (not $bucket.url) (values $bucket | compact) }}
+{{- fail "the values of `bucket` need `bucket.url`, such as s3://BUCKET/PREFIX" }}
+{{- end }}
 {{- /* Running pods never see another Secret, so a new pod with another password or CA could not join them. */}}
 {{- $secret := include "kvfs.secret" . }}
 {{- $tlsSecret := .Values.existingTlsSecret | default $secret }}
@@ -102,6 +106,21 @@ spec:
             - --tls-key-file=/secret/tls.key
             - --tls-auth-clients=no
             {{- end }}
+            {{- if $bucket.url }}
+            - --maxmemory-policy=allkeys-lru
+            - {{ print "--bucket=" $bucket.url | quote }}
+            - {{ print "--max-size=" (required "set `bucket.maxSize`, such as 200gb" $bucket.maxSize) | quote }}
+            - --s3-credentials=/s3/credentials
+            - {{ print "--s3-endpoint=" (required "set `bucket.endpoint`" $bucket.endpoint) | quote }}
+            {{- range $name, $value := pick $bucket "region" "addressing" }}
+            {{- if $value }}
+            - {{ print "--s3-" $name "=" $value | quote }}
+            {{- end }}
+            {{- end }}
+            {{- if $bucket.privateCa }}
+            - --s3-ca-file=/s3/ca.crt
+            {{- end }}
+            {{- end }}
           args: {{ toJson .Values.server.args }}
           env:
             {{- include "kvfs.clientEnv" . | nindent 12 }}
@@ -130,11 +149,25 @@ spec:
             - {name: data, mountPath: /data}
             - {name: secret, mountPath: /secret}
             - {name: tmp, mountPath: /var/tmp}
+            {{- if $bucket.url }}
+            - {name: s3, mountPath: /s3}
+            {{- end }}
             {{- with .Values.server.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - name: secret
           {{- include "kvfs.serverSecrets" . | nindent 10 }}
         - {name: tmp, emptyDir: {}}
+        {{- if $bucket.url }}
+        - name: s3
+          secret:
+            secretName: {{ required "set `bucket.existingSecret` to the Secret with the key" $bucket.existingSecret | quote }}
+            defaultMode: 0440
+            items:
+              - {key: credentials, path: credentials}
+              {{- if $bucket.privateCa }}
+              - {key: ca.crt, path: ca.crt}
+              {{- end }}
+        {{- end }}
         {{- with .Values.server.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:
     - metadata: {name: data}
