@@ -41,6 +41,7 @@ class Fault:
     host: str
     start_s: float
     recovery_s: float  # after the fault, for the host's processes to notice their lost locks and close the files
+    locks_last_s: float  # from the start, until the other hosts must have noticed that the host's locks have expired
     end_s: float = math.inf
 
     def may_have_lost_locks(self, job):
@@ -60,8 +61,9 @@ class Fault:
             return False  # no fault blocks a lock for so long: other hosts have starved the job
         if self.kind in ("host", "cut") and os.strerror(errno.ENOLCK) in message:
             return True  # rare: the job met an exclusive lock, and was waiting for a shared one when the host died
-        if self.kind in ("host", "cut") and job.program == "wal" and "locking protocol" in message:
-            return True  # SQLite tries some locks for only 10 s, whatever its busy timeout is
+        if self.kind in ("host", "cut") and "locking protocol" in message:
+            # SQLite tries some locks for only 10 s, whatever its busy timeout is.
+            return job.program == "wal" or job.start_s + took_s <= self.start_s + self.locks_last_s
         return bool(LOCK_TIMEOUT.search(message))  # every fault can delay an unlock
 
 

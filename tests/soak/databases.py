@@ -14,9 +14,25 @@ The run fails if
   - a later job, a later transaction or the final check on a new mount does not find an acknowledged commit,
   - a snapshot is inconsistent, or changes,
   - a database fails its integrity check,
-  - a job fails and no fault explains that (Fault.explains), or a job hangs,
+  - a job fails and no fault explains that (database_faults.py), or a job hangs,
   - a program commits too little, or `wal` reads too little, on one of the hosts in some period of the run,
   - the store or a mount does not recover from a fault, or a daemon exits.
+
+If a job's own host was cut off or its own daemon was killed, any error is accepted. During another fault, a job may
+fail only because it cannot get a lock. No fault excuses SQLite's "database disk image is malformed". A snapshot of
+`wal` may lag if its process has another read open; the test counts those. After a cut, the test ends the LMDB jobs that
+remain on that host, as the manual advises. FAULTS=none injects no faults.
+
+`make soak` installs pnpm 12 with npm into build/pnpm. A current SQLite goes from conda-forge into build/sqlite,
+which needs micromamba in PATH.
+
+These commands run `wal` for 5 minutes on Debian's Linux 6.1. The guest has no network, so SQLite is installed first:
+
+    scripts/install sqlite
+    KV_SOAK_SECONDS=300 make check-kernel KERNELS=6.1 LONG=yes TESTS=tests/soak/databases.bats
+
+tests/mount/faults/wal_rules.bats forces the order of events that each rule for a shared index needs, and cuts a host
+off at each request of a commit. To run it with the current SQLite, set LD_LIBRARY_PATH=$PWD/build/sqlite/lib.
 """
 import argparse
 import collections
@@ -57,6 +73,7 @@ FAULT_DELAY_MAX_S = 0.15  # after a job has opened its database
 WAL_FAULT_DELAY_MAX_S = 0.02  # after a writer has got its lock
 CUT_EXTRA_S = (1, 4)  # beyond the lease
 RECOVERY_S = 15  # see Fault; SQLite tries a lost lock for 10 s before it reports an error
+EXPIRY_MARGIN_S = 2  # beyond the lease; see Fault
 PERIOD_S, MIN_COMMITS_PER_S = 120, 0.1  # of each program on each host
 PNPM_MAJOR = 12
 PNPM_ADVICE = "Run the test with make soak ON=databases, which installs pnpm."
@@ -192,7 +209,8 @@ class Trial:
         program = generator.choice(self.options.programs)
         host = self.await_open(program, self.hosts[:1] if kind == "cut" else self.hosts)
         time.sleep(generator.uniform(0, WAL_FAULT_DELAY_MAX_S if program == "wal" else FAULT_DELAY_MAX_S))
-        fault = Fault(kind, host.mount.name, self.results.elapsed_s(), RECOVERY_S * self.options.slowdown)
+        fault = Fault(kind, host.mount.name, self.results.elapsed_s(), RECOVERY_S * self.options.slowdown,
+                      self.options.lease + EXPIRY_MARGIN_S * self.options.slowdown)
         self.faults.append(fault)
         self.results.log_line(f"fault {kind}, after an open by {program} on host {fault.host}", is_printed=True)
         hosts = self.hosts if kind in ("primary", "migration") else [host]

@@ -6,6 +6,8 @@ with the other hosts. The server has default leases, and half of the mounts have
   - any host reads wrong contents,
   - a host does not recover from its fault, or a daemon exits,
   - nothing was evicted, or no read was a hit.
+
+The load takes no locks, because a failed host keeps those for a lease duration.
 """
 import argparse
 import contextlib

@@ -14,8 +14,14 @@ of the others, and tries to take their locks. A separate reader keeps reading on
 A run also fails if any call fails, a counter is stale, a lock is lost, a session expires, or an open entry is evicted.
 An unopened entry of the same age must be evicted.
 
-The members and the mounts are in two private network namespaces, so the test needs root. The simulated mounts run at
-the lowest priority, because real hosts have their own CPUs.
+The members and the mounts are in two private network namespaces, so the test needs root.
+
+The method has these limits:
+  - All hosts share the machine's cores, so the simulated mounts recover more slowly than separate hosts would. Use an
+    idle machine, because a session expires if its simulated mount gets no CPU time for 10 s.
+  - The simulated mounts are gentler on the nodes than real hosts. They run at the lowest priority, because real hosts
+    have their own CPUs, and the clock of their timeouts skips stalls.
+  - When all members are killed, their disks lose nothing, unlike in a power failure.
 """
 import argparse
 import collections

@@ -35,6 +35,10 @@ class ToolError(Exception):
     """The tool has failed, or its result is wrong."""
 
 
+class WrongResult(ToolError):
+    """The tool has succeeded, but its result is wrong."""
+
+
 def constant(package, part):
     return 1000 * package + part
 
@@ -61,7 +65,7 @@ def sources(package, extension):
 def check_files(directory, files):
     wrong = [name for name, text in files.items() if not (directory / name).exists() or (directory / name).read_text() != text]
     if wrong:
-        raise ToolError(f"exit status 0, but {len(wrong)} of {len(files)} files are missing or wrong, such as {wrong[0]}")
+        raise WrongResult(f"exit status 0, but {len(wrong)} of {len(files)} files are missing or wrong, such as {wrong[0]}")
 
 
 def integrity(archive):
@@ -121,7 +125,7 @@ class PackageManager:
         raise NotImplementedError
 
     def run(self, *arguments, **variables):
-        self.run_command([self.PROGRAM, *arguments], **variables)
+        return self.run_command([self.PROGRAM, *arguments], **variables)
 
     def environ(self, **variables):
         """Omits the user's configuration and proxies."""
@@ -129,6 +133,7 @@ class PackageManager:
         return {**inherited, "HOME": str(self.home), "LC_ALL": "C", **variables}
 
     def run_command(self, command, **variables):
+        """Returns the command's standard error."""
         try:
             done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True,
                                   cwd=self.project, env=self.environ(**variables), timeout=COMMAND_TIMEOUT_S, check=False)
@@ -136,6 +141,7 @@ class PackageManager:
             raise ToolError(str(error)) from error
         if done.returncode:
             raise ToolError(f"exit status {done.returncode}: {done.stderr}")
+        return done.stderr
 
 
 class Uv(PackageManager):
@@ -159,13 +165,15 @@ class Uv(PackageManager):
                 f"/{wheel}.metadata": (BINARY, metadata.encode()), f"/{wheel}": (BINARY, zip_archive(files))}
 
     def use(self, packages):
+        """Returns uv's messages."""
         target = self.project / "site-packages"
         shutil.rmtree(target, ignore_errors=True)
-        self.run("pip", "install", "--quiet", "--no-config", "--python", sys.executable, "--index-url", self.registry,
-                 "--target", str(target), *(f"soak{package}" for package in packages),
-                 UV_CACHE_DIR=self.cache, UV_LINK_MODE="copy")
+        log = self.run("pip", "install", "--no-config", "--python", sys.executable, "--index-url", self.registry,
+                       "--target", str(target), *(f"soak{package}" for package in packages),
+                       UV_CACHE_DIR=self.cache, UV_LINK_MODE="copy")
         for package in packages:
             check_files(target, self.modules(package))
+        return log
 
 
 class Go(PackageManager):

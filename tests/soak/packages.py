@@ -11,6 +11,14 @@ for a few Zipf-distributed packages, and at the same time if the tool allows tha
   - a daemon exits.
 
 The turnover is the size of the source files that have disappeared from the cache, divided by the size of the cache.
+
+The tools must be in PATH. `make soak` installs Debian's Go and cargo. You can get the others from conda-forge:
+
+    micromamba create -y -p ~/soak-tools --override-channels -c conda-forge uv pip yarn=1 conda=26 bazel=9
+    export PATH=$PATH:~/soak-tools/bin JAVA_HOME=~/soak-tools/lib/jvm
+    make soak ON=packages RUNS=100 CASES="lru lru-limit"
+
+The other cases are lfu, lfu-limit and lru-afterwards.
 """
 import argparse
 import collections
@@ -44,7 +52,7 @@ CASES = {"lru": Case("allkeys-lru", False), "lfu": Case("allkeys-lfu", False),
          "lru-afterwards": Case("allkeys-lru", False, True)}
 DEFAULT_PROGRAMS = ["uv", "go", "cargo", "yarn", "venv", "conda", "bazel"]
 INSTALL_ADVICE = ('Install it, or name the other programs, as in make soak ON="go cargo". '
-                  '"Soak test" in docs/dev/testing.md says where to get each.')
+                  'The top of tests/soak/packages.py says where to get each.')
 
 
 class Store(Harness):

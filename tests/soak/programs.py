@@ -34,6 +34,7 @@ from topology import BIN, CACHE, PASSWORD, connect
 
 ZIPF_EXPONENT = 0.9
 COMMAND_TIMEOUT_S = 120
+WRONG_CONTENTS = "wrong contents"  # starts each such error message
 # What a failing mount returns. ENOENT and EEXIST are absent because programs provoke them in normal operation.
 IO_ERRORS = re.compile("|".join(rf"\b{errno.errorcode[code]}\b|{os.strerror(code)}" for code in (
     errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.ESTALE, errno.ENOTCONN, errno.ETIMEDOUT, errno.ENOMEM, errno.EXDEV,
@@ -62,13 +63,14 @@ def payload(label, entry, mean_bytes):
 class Program:
     ENTRY_BYTES = 0  # mean size
     STEPS_PER_S = 0.0
+    ZIPF_EXPONENT = ZIPF_EXPONENT
     DIRECTORIES = ()  # the program's directories in CACHE, whose slots are migrated
     SPREAD = ()  # those of them that are spread too
 
     def __init__(self, settings):
         self.settings, self.errors = settings, []
         self.entries = range(settings.data_bytes // self.ENTRY_BYTES)
-        self.weights = list(itertools.accumulate((entry + 1) ** -ZIPF_EXPONENT for entry in self.entries))
+        self.weights = list(itertools.accumulate((entry + 1) ** -self.ZIPF_EXPONENT for entry in self.entries))
         self.random = random.Random(f"{settings.seed} {settings.program} {settings.host}")
         self.home = Path(settings.scratch, f"{settings.program}-{settings.host}")
         self.home.mkdir()
@@ -82,7 +84,7 @@ class Program:
 
     def verify(self, what, found, expected):
         if found != expected:
-            self.errors.append(f"wrong contents of {what}: {len(found)} bytes, expected {len(expected)}")
+            self.errors.append(f"{WRONG_CONTENTS} of {what}: {len(found)} bytes, expected {len(expected)}")
 
     def run(self, *command, stdin=b"", **variables):
         """Runs a command in a clean environment, without the user's configuration and proxies."""
@@ -183,12 +185,13 @@ class Ccache(Program):
                         CCACHE_STATSLOG=str(counters))
         logged = [line.partition("] ")[2] for line in log.read_text(errors="replace").splitlines()]
         self.errors += [line for line in logged if IO_ERRORS.search(line)]
+        self.errors += [f"{WRONG_CONTENTS}: {line}" for line in logged if "Incorrect checksum" in line]
         results = [self.RESULTS[name] for name in counters.read_text().split() if name in self.RESULTS]
         if done.returncode or done.stderr or not results:
             failures = [line for line in logged if re.search("[Ff]ailed|[Ee]rror", line)]
             raise OSError(f"exit status {done.returncode}: {done.stderr.decode().strip()} {'; '.join(failures)}")
         if payload("ccache", entry, self.ENTRY_BYTES) not in output.read_bytes():
-            self.errors.append(f"wrong contents of the object file of {entry}.c")
+            self.errors.append(f"{WRONG_CONTENTS} of the object file of {entry}.c")
         return results[:1]
 
 
@@ -235,6 +238,7 @@ class Npm(Program):
             log = done.stderr.decode()
             print(json.dumps([start_s, time.monotonic(), self.missed_packages(log)]), file=history)
         self.errors += [line for line in log.splitlines() if IO_ERRORS.search(line)]
+        self.errors += [f"{WRONG_CONTENTS}: {line}" for line in log.splitlines() if "EINTEGRITY" in line]
         return done.returncode, log
 
     def missed_by_other_host(self, start_s, end_s):
@@ -335,9 +339,9 @@ class Keys(Program):
 PROGRAMS = {"joblib": Joblib, "ccache": Ccache, "npm": Npm, "keys": Keys}
 
 
-def main():
+def main(programs):
     settings = Settings(**json.loads(sys.argv[1]))
-    program, pause_s = PROGRAMS[settings.program](settings), 0.0
+    program, pause_s = programs[settings.program](settings), 0.0
     while not select.select([sys.stdin], [], [], pause_s)[0]:
         start_s, hits = time.monotonic(), []
         try:
@@ -351,4 +355,4 @@ def main():
 
 
 if __name__ == "__main__":
-    main()
+    main(PROGRAMS)

@@ -14,10 +14,12 @@ import tarfile
 import threading
 
 PAYLOAD_BYTES = 128 << 10
+FIRST_LARGE_PACKAGE, LARGE_PAYLOAD_BYTES = 1_000_000, 1 << 20  # the mean size
 
 
 def package_payload(number):
-    return random.Random(f"npm {number}").randbytes(PAYLOAD_BYTES)
+    generator = random.Random(f"npm {number}")
+    return generator.randbytes(PAYLOAD_BYTES if number < FIRST_LARGE_PACKAGE else generator.randrange(2 * LARGE_PAYLOAD_BYTES))
 
 
 def package_tarball(number):
@@ -28,7 +30,7 @@ def package_tarball(number):
             member = tarfile.TarInfo(f"package/{name}")
             member.size = len(data)
             tar.addfile(member, io.BytesIO(data))
-    return gzip.compress(archive.getvalue(), compresslevel=1, mtime=0)
+    return gzip.compress(archive.getvalue(), compresslevel=0, mtime=0)
 
 
 def lock_entry(url, number):

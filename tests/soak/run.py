@@ -82,9 +82,9 @@ class Results:
 class Worker:
     """One program on one host."""
 
-    def __init__(self, settings, results):
+    def __init__(self, settings, results, script="programs.py"):
         self.name, self.results, self.has_stepped = settings.program, results, threading.Event()
-        self.process = subprocess.Popen([sys.executable, "-B", Path(__file__).with_name("programs.py"),
+        self.process = subprocess.Popen([sys.executable, "-B", Path(__file__).with_name(script),
                                          json.dumps(settings._asdict())],
                                         stdin=subprocess.PIPE, stdout=subprocess.PIPE, preexec_fn=os.setpgrp)
         self.reader = threading.Thread(target=self.read_steps, daemon=True)

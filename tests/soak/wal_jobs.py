@@ -22,6 +22,7 @@ import json
 import mmap
 import os
 import random
+import re
 import select
 import sqlite3
 import sys
@@ -34,6 +35,8 @@ TOKEN_BITS = 32  # A commit's number is its position in the history, followed by
 PAGE_BYTES = 1024  # so that a little data makes many frames
 CACHE_PAGES = 10  # so that a large transaction writes frames before it commits
 MMAP_BYTES = 64 << 20
+# Matches the output of PRAGMA integrity_check if its first finding is a failed read. 266 is SQLITE_IOERR_READ.
+FAILED_READ = re.compile(r"\*\*\* in database .*\n.*(unable to get the page\. error code=266|failed to get page)")
 CHECKPOINT_MODES = ("PASSIVE", "FULL", "RESTART", "TRUNCATE")
 CHECKPOINT_TIMEOUT_MS = 300  # a checkpoint blocks the writers while it waits for readers
 READER_CONNECTIONS, LARGE_TRANSFERS = 3, 60
@@ -108,6 +111,15 @@ def read_last_commit(connection):
 
 def has_commit(connection, number):
     return bool(connection.execute("SELECT 1 FROM commits WHERE number = ?", [number]).fetchall())
+
+
+def check_integrity(connection):
+    """The pragma reports a failed read as a finding, and then takes the pages below that one for unused."""
+    findings = "\n".join(row[0] for row in connection.execute("PRAGMA integrity_check"))
+    if FAILED_READ.match(findings):
+        raise sqlite3.OperationalError(f"disk I/O error in PRAGMA integrity_check: {findings}")
+    if findings != "ok":
+        raise WrongData(f"PRAGMA integrity_check: {findings}")
 
 
 def read_snapshot(connection):
@@ -261,8 +273,7 @@ class Reader(Process):
         self.check_visible(connection, acknowledged, number)
 
         if self.chance(INTEGRITY_SHARE):
-            if (rows := connection.execute("PRAGMA integrity_check").fetchall()) != [("ok",)]:
-                raise WrongData(f"PRAGMA integrity_check: {rows[0][0]}")
+            check_integrity(connection)
             report("count", "integrity checks")
 
         if start_s % CYCLE_S < LONG_READS_S and self.chance(LONG_SHARE):

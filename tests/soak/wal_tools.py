@@ -4,6 +4,10 @@ Usage: wal_tools.py [PROGRAM...]    pnpm and deno must be in PATH
 
 A job uses mostly what is in the cache, and adds a little. The exit status is 1 if a job fails, or if its median time on
 two hosts is more than twice that alone. A Deno service keeps the cache open on the second host throughout.
+
+    pnpm        installs 40 cached packages and 4 new ones
+    deno        runs 40 cached modules and a new one
+    diskcache   makes 2,000 lookups, of which 100 miss and write
 """
 import concurrent.futures
 import itertools
