@@ -59,8 +59,10 @@ limit_files() { prlimit --pid "${NODE_PID[$1]}" --nofile=128; }
     exits 4 'max-connections' on a set key value
     start_node b
     wait_until in_sync a b
-    session=$(kv -s "$T/a" --json clients | jq 'map(select(.client == "" and .state == "connected"))[0].session')
-    on a clients --kill "$session"
+    # A member that has missed its peer for a moment opens a connection for probes. Like a replica of Redis, it takes a
+    # free place, so the operator frees more places than the members can use.
+    sessions=$(kv -s "$T/a" --json clients | jq 'map(select(.client == "" and .state == "connected"))[:5][].session')
+    for session in $sessions; do on a clients --kill "$session"; done
     wait_until on a set key value
     rm "$T/a.full"
     fill a info 50
