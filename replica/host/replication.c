@@ -472,8 +472,9 @@ static bool may_start_from_copy(const struct replication *replication)
     return shard && strchr(shard->addresses, ' ') && shard_config_find(&file->membership.config, file->node);
 }
 
-/* Starts the node as its data directory requires: as a member, standalone, or joining by `replica-of`. Fails if the
- * node could become a second primary, or serve a cluster from an outdated copy. */
+/* Starts the node as its data directory requires: as a member, standalone, or joining by `replica-of`. Returns a
+ * negative error and sets `errmsg` on failure, for example if the node could become a second primary, or serve a
+ * cluster from an outdated copy. */
 static int start(struct replication *replication, struct errmsg *errmsg)
 {
     const char *replica_of = replication->options.replica_of;
@@ -505,7 +506,8 @@ static int start(struct replication *replication, struct errmsg *errmsg)
     start_suspension(replication, rc == 0);
 
     if (is_copy && !replication->options.is_restored && !shard_config_find(&file->membership.config, file->node)) {
-        /* the original's id is not in the membership, as with a sub-replica */
+        /* The membership does not list the original, for example a sub-replica. The copy cannot be mistaken for a
+         * member, so it continues under its own id. */
         file->node = replication_id(replication);
         is_copy = false;
     }

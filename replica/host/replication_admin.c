@@ -91,6 +91,8 @@ static void add_progress(struct replication *replication, struct kv_fields *fiel
     if (!member_is_primary(&replication->member) && !is_streaming)
         return;
     fields_number(fields, "behind_records", end > index ? end - index : 0);
+
+    /* If this node has not caught up since its start, there is no time from which to measure its lag. */
     if (end <= index || caught_up_ms)
         fields_number(fields, "behind_ms", end > index ? (uint64_t)(clock_now_ms() - caught_up_ms) : 0);
 }
@@ -171,6 +173,8 @@ static bool is_in_sync(struct replication *replication, const struct shard_membe
     return member->in_sync && (!link || link->replica.incarnation == member->incarnation);
 }
 
+/* Replies to `kv replicas` with a row for each member, for this node, and for each replica that is connected to it. A
+ * standalone node replies with no rows. */
 static void list_members(struct replication *replication, struct conn *conn, uint32_t id)
 {
     const struct membership *membership = &replication->member.file.membership;
@@ -261,6 +265,8 @@ static void leave(struct replication *replication, struct conn *conn, uint32_t i
                 : ", and is waiting for members that may have newer data; `kv promote` continues without them");
         return;
     }
+
+    /* A primary that gets here is its shard's only member, so it remains the only owner of the slots. */
     if (config->primary != replication->member.file.node && is_in_slot_map(replication)) {
         replication_reject(conn, id, -EBUSY,
                            "replicaof: this node would become a second owner of its shard's slots; stop it, and run "
@@ -284,8 +290,8 @@ static void allow_truncation(struct replication *replication, struct conn *conn,
     reply_text(conn, id, "this node belongs to that shard already; it will discard any records that the primary lacks");
 }
 
-/* Starts to join the shard at the given address. The node's own data is discarded only with --force, and never while it
- * holds a cluster's slots. */
+/* Starts to join the shard at the given address, and replies without waiting for the result. The node's own data is
+ * discarded only with --force. A node that holds a cluster's slots is rejected, unless it is joining already. */
 static void replicaof(struct replication *replication, struct conn *conn, const struct message *message)
 {
     const struct kv_request *request = &message->request;

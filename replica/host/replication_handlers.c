@@ -130,6 +130,7 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
         return;
     }
 
+    /* senders_add compares the replica's log with the end of the log as of the last push, so that is updated first. */
     replication_push(replication, false);
     const struct aof_writer *writer = replication_aof_writer(replication);
     int rc = senders_add(&replication->senders, conn, message->id, &replica,

@@ -84,6 +84,7 @@ static void start_lookup(struct identification *identification, const char *text
                              &lookup->request);
 }
 
+/* Ends the identification if this process or a node of its shard has replied. Otherwise starts the DNS lookups. */
 static void on_probe_reply(void *user, const struct kv_reply *reply)
 {
     struct identification *identification = user;
@@ -100,6 +101,7 @@ static void on_probe_reply(void *user, const struct kv_reply *reply)
     } else if (identification->replication->on_closed || !membership->config.count) {
         finish(identification, 0);
     } else {
+        /* A node that is loading does not report its shard yet, so it does not count as unrelated. */
         identification->has_replied = is_valid && !status.is_loading;
         identification->deadline_ms = clock_now_ms() + RESOLVE_TIMEOUT_MS;
         start_lookup(identification, identification->address, 0);

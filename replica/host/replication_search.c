@@ -195,7 +195,7 @@ static void end_initial_check(struct replication *replication)
 }
 
 /* Handles the probe of the address that the slot map lists for this node, which has no replicas. Stops the node if
- * another process serves its shard there. */
+ * another process serves its shard there. With --restored=yes, the node keeps running, but does not pass the check. */
 static void on_map_address_reply(void *user, const struct kv_reply *reply)
 {
     struct replication *replication = user;
@@ -229,7 +229,8 @@ static void on_map_address_reply(void *user, const struct kv_reply *reply)
         replication->server.on_error(replication->server.user, errmsg.text);
     }
 
-    /* A host name at which nothing replies is kept, because DNS may merely lag behind. */
+    /* If no sentinel has polled this node for LOST_MS, it may have moved, so it reports its address. A host name at
+     * which nothing replies is kept, because DNS may merely lag behind. */
     if (check->has_passed && clock_now_ms() >= replication->lost_ms &&
         (has_replied ? is_other : is_ip_address(check->address)))
         report_address(replication);

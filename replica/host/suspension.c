@@ -101,6 +101,9 @@ void suspension_start(struct suspension *suspension, bool has_shard, const struc
 
     suspension->state = has_shard ? EMPTY_NOT_WAITING : empty_node_initial_state(settings);
     update_reason(suspension, false);
+
+    /* A node with `replica-of` first looks for its shard, and rejects clients meanwhile. It needs the operator only if
+     * it finds none. */
     if (was_suspended || (suspension->state == EMPTY_AWAITS_OPERATOR && !settings->has_seeds))
         suspend(suspension, false);
     if (suspension->state == EMPTY_AWAITS_POLL)
@@ -178,6 +181,9 @@ void suspension_handle_poll(struct suspension *suspension, const struct status_r
      * prove nothing, because they may arrive before the first poll. */
     if (store->last_write && !is_young && !store->role.suspended_reason)
         return;
+
+    /* This node has formed a shard since it started empty. That shard counts as a separate store, unless the polling
+     * shard lists one of its replicas too. */
     if (suspension->member->in_shard && !lists_a_replica(suspension->senders, membership))
         return;
 

@@ -57,8 +57,9 @@ bool suspension_rejects_replicas(const struct suspension *suspension);
 bool suspension_is_expected(const struct suspension *suspension);
 /* Lets the node serve from now on. */
 void suspension_stop_awaiting_cluster(struct suspension *suspension);
+/* Returns the address of the primary of a shard that has recently polled this node as its member, or NULL. */
+const char *suspension_polling_primary(const struct suspension *suspension);
 /* Allows or forbids replicas to create a shard with this node. */
-const char *suspension_polling_primary(const struct suspension *suspension); /* NULL unless it is expected */
 void suspension_admit_replicas(struct suspension *suspension, bool admits);
 /* Sets the message for rejected clients. */
 void suspension_set_reason(struct suspension *suspension, const char *reason);
