@@ -185,7 +185,8 @@ static bool has_unmanaged_member(const struct formation *formation)
     return false;
 }
 
-/* Decides to join a shard that a listed node belongs to. Returns false if there is none that this node may join. */
+/* Decides to join a shard that a listed node belongs to, or to wait for its failover if this node was its primary.
+ * Returns false, without a decision, if there is no shard that this node may join. */
 static bool join_existing(const struct formation *formation, struct formation_step *step)
 {
     /* A primary's own report is preferred, because a replica may not have learned of a failover. */
@@ -217,8 +218,8 @@ static bool await_all(const struct formation *formation, struct formation_step *
                             formation->names[i], formation->reports[i].error);
 }
 
-/* Decides the step of an empty node that has found no shard to join. A new store is formed only if all members are
- * reachable and empty, and have the same list. */
+/* Decides the step of an empty node that has found no shard to join, and returns true. A new store is formed only if
+ * all members are reachable and empty, and have the same list. */
 static bool create_shard(const struct formation *formation, uint32_t self, struct formation_step *step)
 {
     /* Any trace of an existing store prevents a new one. The most specific explanation comes first. */
@@ -288,8 +289,8 @@ static bool join_sentinels(const struct formation *formation, struct formation_s
     return decide(step, FORMATION_ENROLL, "adding this node's sentinel to the group");
 }
 
-/* Decides the step of a node that is in a shard, but in no cluster yet. The slots are assigned only once all members
- * have joined and all sentinels vote. */
+/* Decides the step of a node that is in a shard, but in no cluster yet, and returns true. The slots are assigned only
+ * once all members have joined and all sentinels vote. */
 static bool create_cluster(const struct formation *formation, uint32_t self, struct formation_step *step)
 {
     uint32_t wanted = sentinel_count_for_members(formation->count);
@@ -360,7 +361,8 @@ static bool is_outside_voters(const struct formation *formation)
     return formation->voters.count && !sentinel_list_contains(&formation->voters, formation->own.sentinel);
 }
 
-/* Decides the step of a node that is in a cluster: it starts or enrolls its sentinel if the group needs that. */
+/* Decides the step of a node that is in a cluster, and returns true. The node starts or enrolls its sentinel if the
+ * group needs that. */
 static bool restore_sentinel(const struct formation *formation, uint32_t self, struct formation_step *step)
 {
     const struct formation_report *own = &formation->own;
@@ -406,6 +408,8 @@ bool formation_is_unmanaged(const struct formation *formation)
            (own->has_keys || formation->has_unmanaged_shard || has_unmanaged_member(formation));
 }
 
+/* Decides this node's next step from the current reports. Always returns true: if no step is safe, the decision is
+ * FORMATION_WAIT, with the reason for the operator. */
 static bool plan(const struct formation *formation, struct formation_step *step)
 {
     const struct formation_report *own = &formation->own;

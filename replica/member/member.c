@@ -285,6 +285,7 @@ static void handle_invitation(struct member *member, const struct sentinel_group
     if (!quorum_is_met(&membership, quorum_bit(&membership, member->file.node)))
         return;
 
+    /* The sentinel sets `since` above the register's version, so that the new membership can replace the stored one. */
     membership.config.version =
         invitation->since > membership.config.version ? invitation->since : membership.config.version + 1;
     membership.group = *invitation;

@@ -167,6 +167,8 @@ void member_log_sentinel_group(struct member *member)
 void member_publish(struct member *member, const struct membership *before, struct shard_actions *next)
 {
     const struct membership *membership = &member->file.membership;
+
+    /* A new incarnation must be in the register before this node appends to its log as the primary. */
     member->shard.proposes_first = member->file.next_incarnation && membership->group.registers_id;
     member->shard.keeps_min_in_sync = member->options.keeps_min_in_sync && membership->group.registers_id;
     member->host->membership_changed(member->host);

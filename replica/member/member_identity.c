@@ -459,6 +459,8 @@ const char *member_accept_primary(struct member *member, struct sync_reply *sync
         member_save_soon(member);
 
     renew_as_replica(member);
+
+    /* The rejection ends the link. The next sync request reports an empty log, which forces the full sync. */
     return has_unknown_fork && sync_reply->mode != SYNC_FULL ? "it needs a full sync" : NULL;
 }
 

@@ -146,6 +146,7 @@ static bool must_stay_in_sync(const struct member *member, const struct shard_pe
     if (member->now_ms - failed_ms < SUSPECT_MS || member->now_ms - failed_ms >= wait_max_ms)
         return false;
 
+    /* The fault may be this primary's until a majority of the sentinels has reached it since the replica failed. */
     if (!has_majority(member, confirms_self, peer->node, failed_ms + SUSPECT_MS))
         return true;
 
@@ -192,15 +193,17 @@ static void check_replica(struct member *member, struct shard_peer *peer)
     bool is_target = member->switchover.target == peer->node && links_is_better(member, peer->node);
     peer->must_stay = is_in_sync && (is_target || must_stay_in_sync(member, peer));
 
-    /* After a stall of the primary, every replica appears to have failed. */
+    /* A primary whose own link is in doubt must not compete with a failover that deposes it. After a stall of the
+     * primary, every replica appears to have failed, which says nothing about the link. */
     if (!is_overloaded(member) && (peer->must_stay || has_majority(member, doubts_self, peer->node, 0)))
         member->shard.yields_until_ms = member->now_ms + shard_scale_ms(&member->options.times, SHARD_STUCK_MS);
 }
 
 /* --- switchover --- */
 
-/* If the primary's own traffic causes the loss, every new primary suffers it too. A member therefore switches over once
- * per hold time, which doubles, unless the loss has continued after the switchover, and not at the new primary. */
+/* Starts a switchover if the sentinels report packet loss at this primary. If the primary's own traffic causes the
+ * loss, every new primary suffers it too. A member therefore switches over once per hold time, which doubles with each
+ * repetition. */
 static void check_own_link(struct member *member)
 {
     struct member_links *links = &member->links;

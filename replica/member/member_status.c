@@ -125,7 +125,8 @@ bool member_awaits_register(const struct member *member, uint64_t version)
            register_client_is_swapping(&member->register_client, version, member->now_ms);
 }
 
-/* See struct member_status. The sentinels and candidates wait for a busy member. */
+/* Returns whether this member's next step waits only for a sync of any disk, or for replica-timeout. The sentinels and
+ * candidates wait for a busy member instead of treating it as failed. */
 static bool is_busy(const struct member *member)
 {
     const struct shard *shard = &member->shard;

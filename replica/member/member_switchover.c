@@ -24,7 +24,8 @@ static bool is_better(const struct member_replica *a, const struct member_replic
 }
 
 /* Returns `node` if that replica can take over. If `node` is 0, returns the replica with the best disk, bucket,
- * priority and log. Returns 0 if no replica qualifies. `worst` is the worst acceptable disk. */
+ * priority and log. Returns 0 if no replica qualifies. `worst` is the worst acceptable disk. With `needs_better_link`,
+ * the sentinels must rate the replica's link much better than this node's. */
 static uint64_t choose_target(const struct member *member, uint64_t node, enum disk_health worst,
                               bool needs_better_link)
 {
@@ -231,7 +232,8 @@ bool member_expects_switchover(const struct member *member)
     return member->switchover.target || can_leave_disk(member);
 }
 
-/* A primary whose disk is full, failing or hung still serves reads, so the sentinels would never replace it. */
+/* Starts a switchover if this primary's disk is full, failing or hung, and a replica can take over. Such a primary
+ * still serves reads, so the sentinels would never replace it. Without sentinels, the operator runs `kv failover`. */
 void switchover_check_disk(struct member *member, bool log_fails)
 {
     struct member_switchover *switchover = &member->switchover;

@@ -33,6 +33,9 @@ bool vote_grant(struct member *member, uint64_t epoch, uint64_t candidate)
     /* A member votes once in an epoch. The same candidate repeats its request until the vote is saved. */
     if (epoch == shard->promised)
         return epoch == vote->epoch && candidate == vote->candidate && !member->unsaved;
+
+    /* The gap applies to the last promise too. An epoch that is more than 2^32 ahead is corrupt, and a vote for it
+     * would be permanent. */
     if (epoch < shard->promised + ELECTION_GAP_EPOCHS || epoch - shard->promised > UINT32_MAX)
         return false;
 
