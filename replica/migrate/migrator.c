@@ -138,6 +138,8 @@ static bool complete_rpc(struct migrator *migrator, struct pending_rpc *rpc, uin
     return true;
 }
 
+/* Passes the reply to the migration, notification or rename that waits for this tag. If none does, for example after a
+ * cancellation, only the slot map in the reply is used. */
 void migrator_handle_reply(struct migrator *migrator, uint64_t tag, const struct kv_reply *reply, int64_t now_ms)
 {
     static const struct kv_reply no_lease = {.error = KV_BUSY, .text = "this primary is waiting for its lease"};

@@ -224,7 +224,8 @@ static void on_register_reply(void *user, const struct kv_reply *reply)
     free(call);
 }
 
-/* Implements call_register of struct migrator_host. */
+/* Sends a read of the slot map's register to one sentinel, or a compare-and-swap if `value` is not NULL. Returns 0 if
+ * on_register_reply will follow, -ENXIO if no sentinel is known, or another negative error. */
 static int call_register(void *user, uint64_t expected, const struct register_value *value)
 {
     struct migrator_io *io = user;

@@ -121,6 +121,8 @@ static void measure_link(struct migrator *migrator, uint64_t bytes)
     migration->batch_bytes = limit < BATCH_BYTES_MIN ? BATCH_BYTES_MIN : limit < BATCH_BYTES ? limit : BATCH_BYTES;
 }
 
+/* Records how much of the stream the target has. Begins the commit once the target has confirmed the last batch, and
+ * cancels the migration if the target has rejected or lost data. */
 void migration_handle_reply(struct migrator *migrator, const struct migrate_reply *result, const struct kv_reply *reply)
 {
     struct migration *migration = &migrator->migration;
