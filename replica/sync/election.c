@@ -55,8 +55,9 @@ static bool has_intact_log(const struct shard_config *config, const struct membe
     return member && member->incarnation == status->incarnation;
 }
 
-/* Returns the member with the most up-to-date log, optionally only among members that are in sync or have an intact
- * log. On a tie the first one wins, unless it is a replica with priority 0 or a worse disk. */
+/* Returns the member with the most up-to-date log, or NULL if none is eligible. `in_sync` and `intact` limit the choice
+ * to members that are in sync and that have an intact log. On a tie the first one wins, unless it is a replica with
+ * priority 0 or a worse disk. */
 static const struct member_status *most_up_to_date(const struct shard_config *config,
                                                    const struct member_status *members, size_t count, bool in_sync,
                                                    bool intact)

@@ -318,6 +318,7 @@ static void on_message(struct primary_conn *primary, const struct message *messa
     struct append append;
     struct ack ack = {0};
 
+    /* Messages during a reload are dropped, because a new sync request follows it. */
     if (link->state == PRIMARY_LINK_LOADING)
         return;
     if (link->state == PRIMARY_LINK_CONNECTING) {

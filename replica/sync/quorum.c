@@ -69,7 +69,8 @@ bool quorum_advance(struct membership *membership, struct quorum wanted, uint32_
     uint32_t in_sync = quorum_in_sync(membership, &membership->config);
 
     /* A change ends once a quorum of each side has saved it, so that every later election learns of it. A departed
-     * member never votes again, so it blocks an election just like one that has saved the change. */
+     * member never votes again, so it blocks an election just like one that has saved the change. A next quorum of size
+     * 0 is no new quorum: it only waits until its voters have saved `kv sentinel release`. */
     if (next.voters) {
         if (!quorum_is_met(membership, (next.size ? saved & in_sync : saved) | departed))
             return false;

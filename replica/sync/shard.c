@@ -554,6 +554,8 @@ int64_t shard_heartbeat_ms(const struct shard *shard, int64_t now_ms)
      * block the failover. */
     if (needs_any && (!any_responds || shard->resigns))
         return 0;
+
+    /* Replicas of an earlier release vote for this primary only once the leases that they have granted have expired. */
     return now_ms < shard->no_lease_until_ms ? 0 : now_ms;
 }
 

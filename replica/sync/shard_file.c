@@ -34,7 +34,8 @@ static_assert(HEADER_BYTES + TEXTS_BYTES_MAX + NUMBERS_MAX * VARINT_BYTES_MAX + 
 
 static const char magic[8] = {'K', 'V', 'F', 'S', 'H', 'A', 'R', 'D'};
 
-/* Writes one half of the file. New fields go at the end, where earlier releases ignore them. */
+/* Encodes one half of the file into `out`, which must be empty. Returns 0 or -ENOMEM. New fields go at the end, where
+ * earlier releases ignore them. */
 static int encode(const struct shard_file *file, struct buf *out)
 {
     char crc[CRC_BYTES];
@@ -82,7 +83,8 @@ static int encode(const struct shard_file *file, struct buf *out)
     return buf_append(out, crc, sizeof crc);
 }
 
-/* `half` must be HALF_BYTES long. */
+/* Decodes HALF_BYTES at `half` into *ret_file, which must be zeroed. Returns 0, -EBADMSG if the half is empty, torn or
+ * corrupt, or KV_VERSION if a newer kvfs wrote it. After an error, *ret_file may be partly filled. */
 static int decode(const char *half, struct shard_file *ret_file)
 {
     uint32_t len = get_u32(half + AT_LENGTH);
