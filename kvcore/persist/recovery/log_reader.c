@@ -375,7 +375,7 @@ static int snapshot_end_of(struct disk *disk, uint64_t index, struct log_end *re
 
 /* Handles a common record that precedes the oldest segment, and that only a snapshot can identify. Positions the reader
  * after the newest snapshot that the replica's log can contain, if the logs are certain to share no later record.
- * Returns 1 if so, and otherwise 0. */
+ * Returns 1 if so, 0 if not, and a negative error if the snapshot or the log after it is missing or unreadable. */
 static int search_snapshots(struct log_reader *reader, const struct recovery_files *files, struct log_end theirs,
                             struct log_end ours, struct buf *scratch)
 {

@@ -244,7 +244,9 @@ static bool has_start(const struct recovery_run *run)
 }
 
 /* Decides whether the log is torn or corrupt, if replay has stopped early or a snapshot proves that there were more
- * records. */
+ * records. `replayed` is the result of replay: 0 or -EBADMSG. Returns 0 if the log is complete or only torn, and sets
+ * *ret_tail to the part that will be truncated. Otherwise sets run->errmsg, and returns -EBADMSG for corruption, or the
+ * error of reading the log. */
 static int check_log_end(struct recovery_run *run, int replayed, struct log_tail *ret_tail)
 {
     struct replay *replay = &run->replay;

@@ -215,7 +215,8 @@ struct tail_scan {
     struct log_tail *tail;
 };
 
-/* Returns the length of the valid frame at `at`, or 0 if there is none. */
+/* If a valid frame starts at `at`, adds it to scan->tail and returns its length. Returns 0 if there is none, and for a
+ * record that exceeds the remaining budget. */
 static size_t try_frame(struct tail_scan *scan, size_t at)
 {
     struct bytes rest = bytes_make(scan->bytes.data + at, scan->bytes.len - at);
@@ -252,7 +253,8 @@ static void scan_frames(struct tail_scan *scan)
     }
 }
 
-/* Scans a segment from `offset` to its end. */
+/* Adds a segment's bytes, valid records and highest synced index to *tail, from `offset` to the end of the file.
+ * Invalid data is no error here. Returns -errno or -ENOMEM on failure. */
 static int scan_segment(struct disk *disk, uint64_t first_index, uint64_t offset, struct log_tail *tail)
 {
     enum { BUDGET_FACTOR = 64 };
