@@ -25,7 +25,8 @@ static const char *const manifests[] = {".git",          "refs",       "index.js
 
 /* --- names --- */
 
-/* Only the part before the first dot counts, because a bundler's `main.HASH.css` belongs to a package. */
+/* Returns whether the name looks like a hash or a random key, such as `9e107d9d372bb682.zst` or `sess_k3j9x0q2m7`.
+ * Only the part before the first dot counts, because a bundler's `main.HASH.css` belongs to a package. */
 static bool is_hash(const struct dentry *name)
 {
     const unsigned char *text = (const unsigned char *)name->name;
@@ -39,7 +40,8 @@ static bool is_hash(const struct dentry *name)
         if (text[i] != '-') /* as in a UUID */
             digits = isxdigit(text[i]) ? digits + 1 : 0;
 
-        /* Decimal digits alone may number a log's segments. */
+        /* Decimal digits alone may number a log's segments. They count only for a directory without a leading zero,
+         * because Nx names its build results by decimal hashes. */
         bool is_counter = changes < 2 && (text[0] == '0' || !inode_is_dir(dentry_inode(name)));
         bool is_words = changes * 5 <= i; /* such as `AbstractSingletonProxyFactoryBeanTest` */
         if ((changes >= HASH_CHANGES && !is_words) || (digits >= HASH_DIGITS && !is_counter))
@@ -134,12 +136,18 @@ static const struct dentry *find_sample(const struct tree *tree, const struct in
     }
 }
 
+/* Returns whether `name`, which is below `top`, looks like an independent item of a cache: a bucket, a versioned
+ * directory or a hash (dir_layout.h). `is_large` describes `top`. The caller checks for manifests. */
 static bool is_item(const struct tree *tree, const struct dentry *name, const struct inode *top, bool is_large)
 {
     if (is_bucket(name))
         return true;
+
+    /* A cache has many items, so a name with over a quarter of the bytes is none. */
     if (file_counts_subtree_bytes(tree, dentry_inode(name)) > file_counts_bytes(tree, top) / 4)
         return false; /* such as `python3.11` in an environment */
+
+    /* Packages contain versions too, so versions are too weak as evidence against a small or published directory. */
     if (is_large && is_versioned_dir(name) && !(dir_policy_flags(top) & DIR_PUBLISHED))
         return true;
 
@@ -195,6 +203,9 @@ bool dir_layout_is_large(const struct tree *tree, const struct inode *dir, const
     return file_counts_bytes(tree, dir) > cache->capacity / ENTRY_SHARE;
 }
 
+/* Returns LAYOUT_PACKAGE if the directory must be evicted whole, and otherwise the reason for evicting its contents
+ * separately. A manifest or DIR_PUBLISHED indicates a package, and so raises the size from which a reason applies.
+ * docs/reference/eviction.md has the table of these sizes. */
 static enum dir_layout determine(const struct tree *tree, const struct inode *dir, const struct entry_cache *cache,
                                  bool is_large)
 {
@@ -207,10 +218,12 @@ static enum dir_layout determine(const struct tree *tree, const struct inode *di
     if (has_items(tree, dir, is_large))
         return LAYOUT_ITEMS;
 
-    /* A known package may fill most of the cache at once, and so span many periods. */
     uint64_t bytes = file_counts_bytes(tree, dir);
     if (!(dir_policy_flags(dir) & DIR_PUBLISHED) && bytes > cache->capacity / 4 * 3 && is_known_package)
         return LAYOUT_OVERSIZED; /* a tool's cache can have a stray `index.html` */
+
+    /* A known package may fill most of the cache at once, and so span many periods. Only time separates its
+     * additions. */
     if (is_known_package)
         return bytes > cache->capacity / 2 && keeps_growing(tree, dir, NULL) ? LAYOUT_GROWING : LAYOUT_PACKAGE;
 

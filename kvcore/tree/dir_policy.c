@@ -182,6 +182,7 @@ enum evict_scope dir_policy_name_scope(const struct tree *tree, const struct den
         if (!get_evict(dir, &value))
             continue;
 
+        /* "entries" restores the default, even below "never" or "unit". */
         if (bytes_equal(value, bytes_of("entries")))
             return SCOPE_DEFAULT;
 

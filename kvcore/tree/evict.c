@@ -95,6 +95,8 @@ enum evict_scope evict_scope_by_entry(const struct evict_search *search, const s
     return SCOPE_DEFAULT;
 }
 
+/* Returns the class of an inode whose scope the caller has determined. Only the policy, the scope and the inode itself
+ * count here. Locks and open files are covered by the owner's priority. */
 enum inode_class evict_classify_in_scope(const struct evict *evict, const struct inode *inode, enum evict_scope scope)
 {
     if (scope == SCOPE_NEVER || is_excluded_by_policy(evict, inode))
@@ -202,6 +204,9 @@ static bool is_member_allowed(const struct evict_search *search, const struct in
     return is_allowed(search, inode);
 }
 
+/* Returns CHECK_READY if the victim can be evicted now, and CHECK_BLOCKED if it or a member is exempt at this stage.
+ * Returns CHECK_PROBED if a client had it or a member cached: those leases are now recalled, and the caller must give
+ * the client time to report a read. */
 enum victim_check evict_check_victim(const struct evict_search *search, struct inode *victim)
 {
     struct evict_owner *owner = search->owner;
@@ -316,7 +321,8 @@ static bool visit_candidate(const struct evict_search *search, struct inode *ino
     if (is_due(search, inode)) {
         enum victim_check check = evict_check_victim(search, inode);
         if (check == CHECK_BLOCKED) {
-            if (evict->policy == EVICT_LRU && !search->owner->spares_idle) /* a locked unit is in use */
+            /* A locked unit is in use, so its age starts again. With spares_idle, a blocked one may just be idle. */
+            if (evict->policy == EVICT_LRU && !search->owner->spares_idle)
                 lrulfu_cap_idleness(&evict->lrulfu, inode, 0);
             return false;
         }
@@ -600,7 +606,10 @@ static struct inode *victim_in_leaf(const struct evict_search *search, struct ex
     return victim;
 }
 
-/* A cursor skips the exempt files that expire first. New files may be inserted among those, so it rewinds after as many
+/* Returns an evictable file that is among the next to expire, or its unit. Returns NULL if every file with a TTL is
+ * exempt, or if *steps runs out.
+ *
+ * A cursor skips the exempt files that expire first. New files may be inserted among those, so it rewinds after as many
  * victims as it has skipped leaves. */
 static struct inode *next_expiring(const struct evict_search *search, uint64_t *steps)
 {

@@ -193,6 +193,8 @@ static uint64_t age_candidate(const struct evict_search *search, const struct ev
 
     /* Each pass is a tick of LRU. An LFU count must outlast many passes, so it drops only in a few of them. */
     bool ages = is_lru || lrulfu_one_in(lrulfu, DECAY_TURNOVERS * EVICT_STEPS_PER_VICTIM);
+
+    /* With an early cutoff, the usual probe would come too late, so it is due one pass sooner. */
     bool probes = is_probe_due_below(lrulfu, has_early_cutoff(hand, lrulfu) ? idleness + 1 : idleness);
 
     bool walks = inode_is_dir(top);

@@ -40,6 +40,7 @@ static struct inode *step(const struct walk_cache *cache, const struct tree *tre
     if (name.len == 0 || bytes_equal(name, bytes_of(".")))
         return dir;
 
+    /* ".." in the root leaves the store, which the full walk reports as -EXDEV. */
     if (bytes_equal(name, bytes_of("..")))
         return dir == tree->root ? NULL : inode_dir_dentry(dir)->dir;
 
@@ -51,7 +52,8 @@ static struct inode *step(const struct walk_cache *cache, const struct tree *tre
     return inode && inode_is_dir(inode) && !inode_has_expired(inode, cache->now_ns) ? inode : NULL;
 }
 
-/* Skips leading components of `text`, but never the last. Returns the number of bytes skipped. */
+/* Advances *dir over leading components of `text`, but never over the last. Returns the number of bytes skipped, which
+ * may be 0. `link` is the id of the symlink whose target is `text`, or 0 if `text` is a chunk of a key. */
 static size_t skip(struct walk_cache *cache, const struct tree *tree, uint64_t link, struct bytes text,
                    struct inode **dir)
 {
