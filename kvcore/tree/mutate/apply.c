@@ -481,6 +481,7 @@ static int apply_xattr(struct tree *tree, struct effect *effect)
     return 0;
 }
 
+/* Sets the inode's expiry time, or clears it if that is INT64_MAX. The version changes, but the ctime does not. */
 static int apply_expire(struct tree *tree, struct effect *effect)
 {
     struct inode *inode = find_inode(tree, effect);
@@ -499,6 +500,7 @@ static int apply_expire(struct tree *tree, struct effect *effect)
     if (inode_is_dir(inode))
         walk_batch_clear(&tree->batch);
 
+    /* `change` is 1 if the inode gains a TTL, -1 if it loses one, and otherwise 0. */
     int change = (effect->expires_ns != INT64_MAX) - ((inode->flags & INODE_EXPIRES) != 0);
     int rc = effect->expires_ns == INT64_MAX ? 0 : value_add_fields(tree, &inode, INODE_EXPIRES);
     if (rc == 0)

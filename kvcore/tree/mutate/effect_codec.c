@@ -188,6 +188,7 @@ static struct bytes read_name(struct decode *decode)
     return name;
 }
 
+/* Reads the fields of a CREATE that follow its id. Sets decode->bad if they describe no valid inode. */
 static void read_inode(struct decode *decode, struct effect *effect)
 {
     effect->mode = (uint32_t)decode_varint_to(decode, UINT16_MAX);
@@ -201,7 +202,7 @@ static void read_inode(struct decode *decode, struct effect *effect)
     else if (!S_ISDIR(effect->mode))
         decode->bad = true;
 
-    if (effect->id == 0)
+    if (effect->id == 0) /* 0 stands for "no inode" */
         decode->bad = true;
 
     /* tree_apply asserts this length, so a corrupt record must be rejected here. */

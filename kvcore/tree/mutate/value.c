@@ -219,6 +219,8 @@ static int copy_within(struct rope *rope, struct mem *mem, uint64_t offset, uint
     return rc;
 }
 
+/* Copies a range of `source`, which may be *inode itself, to `offset`. The caller copies the range's cold extents.
+ * Returns -EINVAL if the range exceeds the source or overlaps its target, -EFBIG or -ENOMEM. */
 static int value_copy(struct tree *tree, struct inode **inode, uint64_t offset, const struct inode *source,
                       uint64_t source_offset, uint64_t length)
 {
@@ -232,6 +234,7 @@ static int value_copy(struct tree *tree, struct inode **inode, uint64_t offset, 
     if (within && length && offset < source_offset + length && source_offset < offset + length)
         return -EINVAL;
 
+    /* copy_small reads the bytes, and no effect may depend on bytes that are in a bucket (cold.h). */
     if (length <= INLINE_BYTES_MAX && !cold_count(inode_cold(source), source_offset, length))
         return copy_small(tree, inode, offset, source, source_offset, length);
 
@@ -291,7 +294,8 @@ static struct cold_extent *copy_extents(const struct cold *source, const struct 
     return extents;
 }
 
-/* Changes the bytes, and then replaces the extents in their range by those of a copy's source, or by none. */
+/* Changes the bytes, and then replaces the cold extents in their range by those of a copy's source, or by none. An
+ * extent hides the rope below it (cold.h), so an old one would hide the new bytes. A failure changes no extent. */
 __attribute__((noinline)) static int change_bytes_and_extents(struct tree *tree, struct inode **inode,
                                                               const struct effect *effect)
 {
