@@ -748,11 +748,14 @@ static bool may_be_preempted(const struct attr_barrier *barrier, const struct at
 static bool should_store(struct attr_repair *repair, struct attr_wait *wait, const struct stat *wanted,
                          const struct stat *cached)
 {
+    /* The kernel may still apply a writer's reply, which could overwrite the size. So the wait needs the inode's lock
+     * first. */
     if (attr_barrier_awaits_writer(repair->barrier, wait)) {
         wait->parts |= INODE_REPLY;
         return false;
     }
 
+    /* A reader of a small file may still depend on the kernel's size (rules 1 and 2 in small_reads.h). */
     if (small_reads_delay_resize(repair->barrier, wait))
         return false;
     if (small_reads_needs_old_value(repair->barrier, wait, (uint64_t)cached->st_size)) {
@@ -760,6 +763,7 @@ static bool should_store(struct attr_repair *repair, struct attr_wait *wait, con
         return false;
     }
 
+    /* A larger size would expose the end of the last page, which is stale or which a worker may still zero. */
     if (wanted->st_size > cached->st_size && (may_truncate_pages(repair->barrier, wait->attr.id, cached->st_size) ||
                                               has_old_last_page(repair->barrier, wait, (uint64_t)cached->st_size))) {
         if (is_read(wait))
@@ -767,6 +771,8 @@ static bool should_store(struct attr_repair *repair, struct attr_wait *wait, con
         return false;
     }
 
+    /* The kernel keeps discarding the size, probably because a local write waits for the READ's page. The READ stops
+     * waiting, so that the page is unlocked. */
     if (is_read(wait) && wait->fetches >= READ_FETCHES_MAX &&
         (cached->st_size <= wanted->st_size || !may_be_preempted(repair->barrier, wait))) {
         set_result(wait, cached->st_size > wanted->st_size ? ATTR_WAIT_TOO_LARGE : ATTR_WAIT_DONE);
@@ -775,6 +781,7 @@ static bool should_store(struct attr_repair *repair, struct attr_wait *wait, con
         return false;
     }
 
+    /* Stale pages must be dropped before the size changes, even if the wait did not need that so far. */
     if (!is_read(wait) && wanted->st_size != cached->st_size && S_ISREG(wanted->st_mode) &&
         inode_state_stale(attr_barrier_state(repair->barrier, wait->attr.id)) & INODE_CONTENTS)
         wait->parts |= INODE_CONTENTS;

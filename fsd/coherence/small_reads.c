@@ -106,6 +106,8 @@ bool small_reads_needs_old_value(const struct attr_barrier *barrier, const struc
     uint64_t id = read->attr.id;
     if (!is_read(read) || read->read_start || read->attr.size <= kernel_bytes)
         return false;
+
+    /* On an embedded store, no getattr would keep later reads from the old value, so the write waits instead. */
     if (!fs->backend->shared || !small_reads_apply(fs, read->attr.size))
         return false;
 
@@ -113,6 +115,9 @@ bool small_reads_needs_old_value(const struct attr_barrier *barrier, const struc
      * of the page must not lead to the old value again. */
     if (!fs_is_open(fs, id) || has_started_resize(barrier, id))
         return false;
+
+    /* Only a call that began with the old size needs the old value. The mount cannot observe the calls of a hidden
+     * thread, so its READ may belong to one. */
     if (!has_readers(barrier, id) && !is_hidden(fs, read->req))
         return false;
 

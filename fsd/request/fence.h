@@ -32,8 +32,8 @@ struct fs_call;
 void fence_call_close(struct fence_call *fence);
 
 /* Call this before each request to a server. Returns an error reply if the request must fail. Otherwise returns NULL,
- * may add KV_OPT_LOCKED to *options, and records a lock request as in flight (lock_calls.h). Ignores buffered changes,
- * which have no caller and must not be retried out of order (writeback.h). */
+ * may add KV_OPT_LOCKED to *options, and records a lock request as in flight (lock_calls.h). A buffered change has no
+ * caller and must not be retried out of order (writeback.h), so only holder_fence_prepare applies to it. */
 const struct kv_reply *fence_prepare(struct fs_call *call, const struct kv_request *request, uint64_t *options);
 /* Call this for each reply. Returns the request to send again, or NULL if the reply is final. */
 const struct kv_request *fence_retry(struct fs_call *call, const struct kv_reply *reply);

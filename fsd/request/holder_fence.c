@@ -121,11 +121,15 @@ int holder_fence_prepare(struct fs_call *call, const struct kv_request *request)
     struct fs *fs = call->fs;
     call->fence.changed_id = holder_table_changed_id(request);
     call->fence.read_id = request->op == KV_OP_READ ? request->inode.id : 0;
+
+    /* SQLite's database and WAL must not be read while a read lock on their index is lost (rule 8 in wal_index.h). */
     if (call->fence.read_id && wal_files_has_lost_reader(fs->lock_release, call->fence.read_id))
         return KV_LOCKLOST;
     if (!fs->holder_fence.holders.len || !held_id_of(call) || !fs->client)
         return 0;
 
+    /* A holder whose file has no locks left must not wait for the end of the lock check, which a dead shard can
+     * delay. */
     const struct holder_table table = table_of(fs);
     if (holder_table_remove_unlocked(&table))
         release_writes(fs);
@@ -134,6 +138,8 @@ int holder_fence_prepare(struct fs_call *call, const struct kv_request *request)
     if (!must_wait(call))
         return 0;
 
+    /* The lock may have been lost, and a write could then overwrite the next host's commits. The caller submits the
+     * request as usual, but the client holds it until the state of the lock is known (write_hold.h). */
     call->is_direct |= call->fence.read_id != 0; /* the mount's cache would bypass the hold */
     fs->holder_fence.may_hold_writes = true;
     return write_hold_add(fs->holder_fence.client, held_id_of(call)) ? 0 : -ENOMEM;

@@ -110,6 +110,8 @@ static void cancel_change(const struct write_buffer_change *change, int error)
     backend_cancel(call->fs->backend, &call->call, error);
 }
 
+/* Handles the result of a buffered change. Either sends the change again, or completes it and resumes the requests that
+ * have waited for it. A failed change is reported as a loss. Always returns NULL, which ends the call. */
 static const struct kv_request *finish_change(struct fs_call *call, const struct kv_reply *reply)
 {
     struct fs *fs = call->fs;
@@ -120,6 +122,8 @@ static const struct kv_request *finish_change(struct fs_call *call, const struct
     if (has_data)
         meta_cache_end_buffered(&fs->meta_cache, call->id);
 
+    /* The store has rejected a write that could have left a hole. The buffer decides whether the write fails, or is
+     * sent again with an updated min_size. */
     if (error == -ERANGE && call->change->min_size && !(error = write_buffer_on_short_file(call->change))) {
         send_change(writeback, call->change);
         return NULL;
@@ -132,8 +136,10 @@ static const struct kv_request *finish_change(struct fs_call *call, const struct
         close_report_on_written_back(fs, call->id, reply);
     fs_record_write(call, reply, 0);
 
+    /* Without a definite reply, the store may have applied this change. So it is reported separately from the unsent
+     * changes that were discarded with it. writeback_on_write_loss cancels a change with -EIO. */
     bool is_cancelled = error == -ECANCELED || (error == -EIO && writeback_may_be_short(fs, call->id));
-    if (error == -ETIMEDOUT || error == -ENOTCONN || is_cancelled || error == KV_UNCERTAIN) { /* no reply */
+    if (error == -ETIMEDOUT || error == -ENOTCONN || is_cancelled || error == KV_UNCERTAIN) {
         sent.save_error = loss.save_error;
         writeback_report_loss(writeback, call->id, sent, error, true);
         loss.changes -= sent.changes;
@@ -145,6 +151,8 @@ static const struct kv_request *finish_change(struct fs_call *call, const struct
     if (!write_buffer_is_dirty(&writeback->buffer, call->id))
         kernel_notify_attrs(fs->conn, ino_of_id(call->id));
 
+    /* send_due must not resume a waiter, so a reply that arrives inside it leaves that to the timer. -ECANCELED means
+     * that the backend is closing. */
     if (writeback->is_sending)
         writeback_run_soon(writeback);
     else
@@ -463,7 +471,8 @@ static bool may_pass_truncation(const struct kv_request *request)
     return request->op == KV_OP_STAT || request->op == KV_OP_LISTXATTR;
 }
 
-/* Implements fs_buffer_ops.delay: no request overtakes a buffered change on which its result depends. */
+/* Implements fs_buffer_ops.delay: no request overtakes a buffered change on which its result depends. Returns true if
+ * the call waits. Otherwise *ret_error is 0, or the error with which the request fails. */
 static bool writeback_delay(struct fs_call *call, const struct kv_request *request, int *ret_error)
 {
     /* Without the option, the buffer has no changes, but it has the errors of writes that the server has lost. */
