@@ -521,10 +521,14 @@ static void await_keys(struct coherence *coherence, const struct tree *tree, con
     }
 }
 
+/* Recalls the leases that an applied effect has made stale. During a request, also makes the reply wait for these
+ * recalls (coherence.h, "Guarantee"). `by` is the writer, or NULL. It keeps its leases, except in a detached tree. */
 void coherence_recall_effect(struct coherence *coherence, const struct tree *tree, struct lease_client *by,
                              const struct effect *effect)
 {
     struct kv_invalidation changes[INVALIDATIONS_MAX];
+
+    /* The leases of a client that awaits reclaim are unknown, so the reply waits if the effect is in its scope. */
     if (coherence->reclaim_count && coherence->in_request) {
         struct write_set changed = WRITE_SET_EMPTY;
         write_set_add_effect(&changed, effect);
@@ -532,16 +536,23 @@ void coherence_recall_effect(struct coherence *coherence, const struct tree *tre
     }
     if (!coherence->leases.record_count && !coherence->reclaim_count)
         return;
-    coherence->entry = (struct kv_invalidation){.id = effect->dir, .name = effect->name};
 
+    /* The invalidations below do not cover the inside of a detached tree, so that is recalled here. If the tree is too
+     * large to visit, recall_subtree notifies all clients, and needs `entry` to skip those that cannot see the name. A
+     * migrating tree is not visible to clients on this shard. */
+    coherence->entry = (struct kv_invalidation){.id = effect->dir, .name = effect->name};
     bool removes_tree = effect->kind == EFFECT_DETACH && !(effect->flags & EFFECT_MIGRATING);
     if (removes_tree && !recall_detached_dirs(coherence, effect->ret_inode))
         recall_subtree(coherence, effect->ret_other);
 
+    /* A client that has not joined has a zeroed holder, whose index may belong to another client. */
     struct lease_holder *holder = by && by->joined ? &by->holder : NULL;
     size_t count = invalidations_for_effect(effect, changes);
+
+    /* An expiry or eviction is not a write of the running request, so the reply does not depend on its keys. */
     if (count && coherence->in_request && !(effect->flags & (EFFECT_EXPIRED | EFFECT_EVICTED)))
         await_keys(coherence, tree, effect, changes, count, holder);
+
     for (size_t i = 0; i < count; i++) {
         const struct kv_invalidation *change = &changes[i];
         if (change->kind == KV_INVAL_ENTRY) /* each entry is followed by its directory */

@@ -430,8 +430,12 @@ int locks_acquire(struct locks *locks, uint64_t inode, const struct lock_spec *s
     bool lacks_turn = lock_turn_is_blocked(locks, file, spec);
     if (lacks_turn && wait && spec->turn == LOCK_TURN_WAIT)
         return await_turn(locks, file, spec, wait);
+
+    /* A session without the turn still sees the exclusive locks of others (locks.h). Those conflict as usual, below. */
     if (lacks_turn && !lock_turn_has_foreign_writer(file, spec))
         return -EBUSY;
+
+    /* A client that does not follow the rules of a shared index may change it only after a reset. */
     if (lock_turn_needs_reset(locks, file, spec)) {
         locks_mark_changed(locks, file); /* it may be idle */
         locks_finish_change(locks);
@@ -439,10 +443,14 @@ int locks_acquire(struct locks *locks, uint64_t inode, const struct lock_spec *s
     }
 
     if (spec->turn == LOCK_TURN_WAIT)
-        wait = NULL;
+        wait = NULL; /* such a request waits for the turn, but not for a conflicting lock */
+
+    /* A process that holds a lock bypasses the queue. This test precedes prepare_flock, so that the old lock of a
+     * conversion still counts. */
     bool must_queue = wait && lock_queue_find_earlier(locks, file, spec, 0);
     if (prepare_flock(locks, inode, spec))
         return 0;
+
     locks_mark_changed(locks, file);
     bool blocked = lock_queue_find_blocker(locks, file, spec);
     if (blocked && !wait)
