@@ -216,8 +216,9 @@ static int preferred_port(const struct hosted_sentinel_options *options)
     return options->port ? options->port : socket_address_port(&options->bound[0]) + HOSTED_SENTINEL_PORT_OFFSET;
 }
 
-/* Writes the state file before the sentinel starts. Votes without that file would prevent the node from bootstrapping
- * registers at another port. */
+/* Chooses a port and starts a new sentinel, which bootstraps the registers if state.sentinels is empty. On success,
+ * returns 0 and stores the sentinel and its state in hosted->job. Writes the state file before the sentinel starts,
+ * because votes without that file would prevent the node from bootstrapping registers at another port. */
 static int create_sentinel(struct hosted_sentinel *hosted, struct hosted_state state, const char *host,
                            struct errmsg *errmsg)
 {

@@ -459,7 +459,7 @@ static int64_t period_of(const struct monitor *monitor, uint32_t i, int64_t now_
 {
     const struct monitor_node *node = &monitor->nodes[i];
     if (node->reported_ms)
-        return CANDIDATE_MS;
+        return CANDIDATE_MS; /* a member may have moved to this address (monitor_locate.c) */
 
     /* The election waits for promises, and for members whose disks are busy. */
     if (monitor->phase == MONITOR_PREPARE && (!node->promise.is_given || node->last.is_busy))

@@ -132,7 +132,7 @@ static enum monitor_blocker describe_search(const struct monitor *monitor, struc
     return best->last_error[0] || !best->last_recv_ms ? BLOCKER_MEMBER : BLOCKER_OTHER;
 }
 
-/* Explains why no member can be promoted. */
+/* Explains why no member can be promoted. Returns BLOCKER_MEMBER if the reason is that in-sync members do not reply. */
 static enum monitor_blocker describe_stall(const struct monitor *monitor, struct errmsg *reason, int64_t now_ms)
 {
     const struct shard_config *config = &monitor->membership.config;
@@ -201,7 +201,9 @@ static void describe_replaced(const struct monitor *monitor, const char *address
         errmsg_append(reason, "`kv sentinel adopt %s`", monitor->settings->name);
 }
 
-/* Appends the first reason that keeps the shard from having a primary or from failing over, if there is one. */
+/* Appends the first reason that keeps the shard from having a primary or from failing over, if there is one. Returns
+ * whose replies are missing, so that health_check.c can attribute the reason to an unreachable daemon. Returns
+ * BLOCKER_OTHER for any other reason, and if there is none. */
 static enum monitor_blocker build_blocked_reason(const struct monitor *monitor, uint32_t votes, int64_t now_ms,
                                                  struct errmsg *reason)
 {
@@ -240,6 +242,8 @@ static enum monitor_blocker build_blocked_reason(const struct monitor *monitor, 
                       votes, monitor->group.sentinels.count, monitor_quorum(monitor));
         return BLOCKER_QUORUM;
     }
+
+    /* An attempt that has left MONITOR_SDOWN no longer waits for enough members to be ready. */
     if (monitor->phase == MONITOR_SDOWN && monitor_awaits_members(monitor, now_ms)) {
         errmsg_append(reason, "too few members are ready for a failover: start them, or wait until they have loaded");
         return BLOCKER_MEMBER;
@@ -257,6 +261,9 @@ static enum monitor_blocker build_blocked_reason(const struct monitor *monitor, 
                       "the failover waits for the sentinels' register; `kv sentinel status` shows which of them reply");
         return BLOCKER_REGISTER;
     }
+
+    /* With a candidate, the failover is not blocked. step_prepare then waits only for a disk that is making progress,
+     * or for a limited time for further promises. */
     return monitor_candidate(monitor) < 0 ? describe_stall(monitor, reason, now_ms) : BLOCKER_OTHER;
 }
 

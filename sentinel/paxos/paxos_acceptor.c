@@ -231,7 +231,8 @@ static bool is_later(const struct paxos_vote *a, const struct paxos_vote *b)
     return (order ? order : paxos_ballot_compare(a->accepted, b->accepted)) > 0;
 }
 
-/* Loads the later of the votes in a register's two files (paxos_file.h). */
+/* Loads the later of the votes in a register's two files (paxos_file.h). Returns 0, or an error as paxos_file_load
+ * does. After an error the acceptor must not start, because it could break a promise. */
 static int load_vote(struct disk *disk, const char *file, struct paxos_vote *vote)
 {
     char spare_file[PAXOS_FILE_NAME_BYTES];

@@ -222,10 +222,11 @@ static void begin(struct paxos *paxos, struct paxos_round *round)
         prepare(paxos, round);
 }
 
-/* A majority has replied, and another round has not ended. The longer the wait, the more time distant members and a
- * distant proposer get. */
+/* A majority has replied, and another round has not ended. After a delay, reads again or preempts that round. */
 static void retry_read(struct paxos *paxos, struct paxos_round *round)
 {
+    /* Once this round has had to wait for disks, its delays grow with the length of the wait. That gives distant
+     * members and a distant proposer more time. */
     int64_t extra_ms = round->saving_until_ms ? (paxos->now_ms - round->read_start_ms) / 8 : 0;
     extra_ms = extra_ms < SAVING_MS / 4 ? extra_ms : SAVING_MS / 4;
 
@@ -351,6 +352,8 @@ static int record_value(struct paxos *paxos, struct paxos_round *round, const st
     return 0;
 }
 
+/* Counts an acceptor's reply toward the current phase of its round. Completes no call: the next tick advances the
+ * round. */
 void paxos_proposer_handle_reply(struct paxos *paxos, const struct paxos_message *reply)
 {
     /* A register may have two rounds, one for gets and one for swaps. The tag tells them apart. */

@@ -326,6 +326,8 @@ static void swap(struct paxos *paxos)
     track_call(paxos, rc);
 }
 
+/* Advances the running reconfiguration, if there is one. Ends it with an error at a stall or at its deadline, unless
+ * the requested list is already in effect (time_out). */
 void paxos_reconfig_tick(struct paxos *paxos)
 {
     struct paxos_reconfig *reconfig = paxos->reconfig;
@@ -392,6 +394,7 @@ void paxos_reconfig_record_rejection(struct paxos *paxos, const char *address, c
         snprintf(paxos->reconfig->rejection, sizeof paxos->reconfig->rejection, "%s", reason);
 }
 
+/* Records a reply to the current poll of PROBING or COLLECTING. Changes no stage: the next tick does that. */
 void paxos_reconfig_handle_reply(struct paxos *paxos, const struct paxos_message *reply)
 {
     struct paxos_reconfig *reconfig = paxos->reconfig;
