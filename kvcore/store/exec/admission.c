@@ -93,12 +93,16 @@ int exec_admit_growth(struct exec *exec, const struct inode *file, uint64_t end,
     return exec_admit(exec, bytes);
 }
 
+/* Returns what the operator can do about a write that was rejected for lack of memory. `cause` is an error of
+ * eviction_free_memory. */
 static const char *advice(const struct store *store, int cause, uint64_t need_bytes)
 {
     if (store->tier && need_bytes > store_limit(store))
         return "one request must fit in memory; raise maxmemory, or write the file through a mount";
     if (cause == -EDQUOT)
         return "the log has no space to record evictions; free space on the disk";
+
+    /* If protected files fill most of the store, the advice below names them instead of the size of the request. */
     if (cause == -EFBIG && evict_protected_bytes(&store->evict) < store_capacity(store) / 4 * 3)
         return store->tier ? "the file or request would displace too much of the cache; raise max-size and maxmemory, "
                              "or store less"

@@ -4,7 +4,8 @@
 
 enum { READER_WAIT_MS_MAX = 200 }; /* for all files of a request together */
 
-/* Returns true if in doubt. */
+/* Returns whether the request may make the file longer, and true if in doubt. Such a write waits for the readers on the
+ * embedded mount, which could get the new value cut to the old size (fsd/coherence/small_reads.h). */
 static bool may_extend(const struct kv_request *request, const struct inode *inode)
 {
     switch (request->op) {
@@ -47,6 +48,9 @@ bool exec_is_busy_file(const struct exec *exec, const struct kv_ref *ref)
     else if (!ref->name.len || key_check(ref->name, NULL) < 0 ||
              tree_walk(exec->tree, ref->name, true, exec->expiry_now_ns, &lookup) < 0)
         return false;
+
+    /* A reference by name has found only its directory so far. The value of a Redis key may also be an entry of the
+     * directory at its path. */
     if (lookup.inode && inode_is_dir(lookup.inode))
         lookup.inode = tree_lookup(lookup.inode, ref->kind == KV_REF_NAME ? ref->name : bytes_of(RESP_VALUE_NAME));
     if (!lookup.inode)

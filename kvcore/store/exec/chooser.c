@@ -118,13 +118,16 @@ static uint64_t spared_memory_max(const struct chooser *chooser, const struct in
     return (uint64_t)(MIN(share, 1) * (double)(limit - MIN(limit, fixed)) / COLD_SHARE);
 }
 
-/* Ranks a file, unit or entry while inodes and small files fill the memory. A large cold one is evicted late, because
- * it would free almost no memory. It is evicted as usual once the cache reaches max-size. */
+/* Ranks a file, unit or entry while inodes and small files fill the memory. Returns EVICT_RECENT_DIR for a large cold
+ * one, which is then evicted late, because it would free almost no memory. It is evicted as usual once the cache
+ * reaches max-size. */
 static enum evict_priority priority_by_memory(struct chooser *chooser, const struct inode *victim)
 {
     /* Another name of a file may be in an entry, which that file would then keep. */
     if (!inode_is_dir(victim) && (!inode_cold(victim) || inode_nlink(victim) > 1))
         return EVICT_NORMAL;
+
+    /* A member of a unit is ranked with its unit. */
     const struct inode *unit;
     enum evict_scope scope = entries_scope(chooser->store, victim, &unit);
     if (scope == SCOPE_UNIT_MEMBER || (scope != SCOPE_UNIT && inode_is_dir(victim)))
@@ -157,7 +160,8 @@ static enum evict_priority priority_with_bucket(struct chooser *chooser, const s
     return store->state.tree->cold.bytes ? priority_by_memory(chooser, inode) : EVICT_NORMAL;
 }
 
-/* Returns how reluctantly the inode is evicted. */
+/* Returns how late the inode is evicted (kvcore/tree/evict.h). EVICT_NOT_NOW exempts it for now, and EVICT_LOCKED also
+ * counts it as protected. If the inode blocks the eviction of an entry, records that for chooser_dissolve_blocked. */
 static enum evict_priority priority_of(struct evict_owner *owner, const struct inode *inode)
 {
     struct chooser *chooser = (struct chooser *)owner;
@@ -178,9 +182,12 @@ static enum evict_priority priority_of(struct evict_owner *owner, const struct i
     if (chooser->need && request_ids->len &&
         bsearch(&inode->id, request_ids->data, request_ids->len / sizeof inode->id, sizeof inode->id, compare_ids))
         return record_blocked(chooser, inode, EVICT_NOT_NOW);
+
+    /* An inode in a frozen slot or in a cross-shard rename must stay until the other shard has it. */
     if (!store_may_remove(store, inode))
         return EVICT_NOT_NOW;
 
+    /* With a bucket, cold files may be spared although they are idle. The clock hand must then keep their age. */
     enum evict_priority least = store->tier ? priority_with_bucket(chooser, inode) : EVICT_NORMAL;
     owner->spares_idle |= least != EVICT_NORMAL;
     if (least == EVICT_NOT_NOW)

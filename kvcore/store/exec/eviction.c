@@ -153,6 +153,7 @@ static bool seems_too_large(const struct chooser *chooser)
     uint64_t fixed = (protected > freed_soon ? protected - freed_soon : 0) + chooser->request_bytes;
     uint64_t evictable = limit > fixed ? limit - fixed : 0;
 
+    /* A small request is never rejected on an estimate. The search for a victim decides instead. */
     if (displaced + need <= limit / SMALL_SHARE)
         return false;
     if (need > evictable)
@@ -209,7 +210,9 @@ static uint64_t used_with_need(const struct chooser *chooser)
     return store_used_after_queries(chooser->store) + chooser->reserved_bytes + chooser->need->bytes;
 }
 
-/* Removes victims until the need fits below `goal`, or the steps are used up. */
+/* Removes victims until the need fits below `goal`, or the steps are used up. Returns 0 in both cases, so the caller
+ * must check the usage. Otherwise returns -EFBIG (is_too_large), -ENOSPC (no victim can be removed) or -EDQUOT (the log
+ * has no space). */
 static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
 {
     struct store *store = chooser->store;
@@ -272,7 +275,9 @@ static int evict_for(struct chooser *chooser, uint64_t used_before)
     return rc < 0 ? rc : evict_or_yield(chooser, used_before > ceiling ? used_before : ceiling);
 }
 
-/* Makes room for the need below the store's limit. It evicts only if freeing unreachable inodes is not enough. */
+/* Makes room for the need below the store's limit. It evicts only if freeing unreachable inodes is not enough. Returns
+ * 0 if the write may proceed, even if that leaves the store above its limit (evict_for). The errors are those of
+ * eviction_free_memory. */
 static int free_memory(struct store *store, const struct memory_need *need)
 {
     struct eviction *eviction = &store->eviction;
@@ -392,7 +397,8 @@ static void evict_batch_below(struct chooser *chooser, uint64_t goal, uint64_t s
     limit->hand.fruitless_passes = 0;
 }
 
-/* Makes room for need->bytes below need->limit_id. A directory that is already above its limit only must not grow. */
+/* Makes room for need->bytes below `limit`, which must be at least that large. Returns 0 if the write may proceed, or
+ * an error of eviction_free_memory. All limits of a request share *steps and *is_analyzed. */
 static int free_below(struct store *store, const struct memory_need *need, struct dir_limit *limit, uint64_t last_id,
                       bool *is_analyzed, uint64_t *steps)
 {
@@ -416,8 +422,10 @@ static int free_below(struct store *store, const struct memory_need *need, struc
     *is_analyzed = true;
     liveness_report(LIVENESS_ITEM_BYTES + eviction->request_ids.len);
 
-    /* As in the store, a small write does not wait for a long search, and later writes continue that. */
+    /* A directory that is already above its limit frees only as much as the write adds, so that it does not grow. */
     uint64_t goal = evicts && before > max ? before - need->bytes : room - reserved;
+
+    /* As in the store, a small write does not wait for a long search, and later writes continue that. */
     bool may_exceed = evicts && is_small && before + reserved <= room + max / SMALL_SHARE;
     uint64_t unlimited = UINT64_MAX;
     uint64_t *search_steps = need->slice_steps || may_exceed ? steps : &unlimited;
@@ -610,6 +618,7 @@ int eviction_shrink(struct store *store)
     if (!is_over_limit_without_victims(store))
         return store_used(store) > store_limit(store) ? -EAGAIN : 0;
 
+    /* Unreachable inodes and uploads free memory without the loss of a file, so they precede any victim. */
     if (free_unreachable(store))
         return -EINPROGRESS;
     if (store_awaits_uploads(store, 0))

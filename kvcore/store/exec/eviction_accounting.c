@@ -81,7 +81,8 @@ struct protection_walk {
     uint64_t protected_bytes, unvisited_bytes; /* charges (file_counts.h) */
 };
 
-/* Sums what `never` and volatile-ttl protect. Enters a directory only if its names may differ in that respect. */
+/* Adds what `never` and volatile-ttl protect below `dir` to walk->protected_bytes. Enters a directory only if its names
+ * may differ in that respect. After WALK_NAMES_MAX names, adds the rest to walk->unvisited_bytes instead. */
 static void sum_protected(struct protection_walk *walk, const struct inode *dir)
 {
     const struct tree *tree = walk->store->state.tree;

@@ -170,8 +170,8 @@ enum { EFFECT_BASE_BYTES = 64 }; /* approximate size of an effect in a record, e
 
 /* Checks that there is memory for the request. A handler must call this with its total need before its first effect, so
  * that it can run again after an eviction (eviction.h). Later calls for the same request check only the size of its
- * record. Also checks the directory limits for the charges so far (charges.h). Returns -ENOSPC, -ENOMEM, or -E2BIG with
- * a message. */
+ * record. Also checks the directory limits for the charges so far (charges.h). Returns 0, -ENOSPC, -ENOMEM, -E2BIG with
+ * a message, -EINPROGRESS if the request must wait for uploads, or an error of exec_admit_record. */
 int exec_admit(struct exec *exec, uint64_t bytes);
 /* Like exec_admit, for bytes that are added to an existing file, up to the offset `end`. Charges them too. */
 int exec_admit_growth(struct exec *exec, const struct inode *file, uint64_t end, uint64_t bytes);
@@ -220,14 +220,16 @@ int exec_expire(struct exec *exec, struct inode *inode);
  * check quickly. In that case the caller can retry after the expiry timer has removed some entries. */
 int exec_check_children_expired(const struct exec *exec, const struct inode *dir);
 
-/* Applies an effect and passes it to the sinks. Returns KV_READONLY on a replica, whose writes come only from the
- * primary. */
+/* Applies an effect, recalls the leases that it invalidates, and passes it to the sinks. A failure leaves the tree
+ * unchanged. Returns KV_READONLY on a replica, whose writes come only from the primary. Other errors are -EBUSY
+ * (exec_reject_pinned), the error of an earlier read of cold data, and those of state_apply. */
 int exec_apply(struct exec *exec, struct effect *effect);
 /* Fails the request with -EBUSY, as exec_apply does for an effect that would end the key of a pinned directory. */
 int exec_reject_pinned(struct exec *exec, const struct inode *dir);
 
 /* Creates an inode at a name that the lookup has found unused, along with any missing parents. Owner and mode come from
- * the request's options, or otherwise from the parent. */
+ * the request's options, or otherwise from the parent. Calls exec_check_key and exec_admit itself. After a failure, the
+ * parents that it has created stay. */
 int exec_create(struct exec *exec, struct lookup_result *lookup, uint32_t type, uint32_t default_mode,
                 struct bytes value, uint64_t rdev, struct inode **ret_inode);
 
@@ -278,8 +280,8 @@ int exec_remove_name(struct exec *exec, const struct dentry *name, enum effect_k
 
 /* --- removing directories with their contents (exec_detach.c) --- */
 
-/* Removes a directory with everything in it. `flags` has EFFECT_EXPIRED or EFFECT_EVICTED, plus EFFECT_HOLD if the
- * request's session will hold the directory. */
+/* Removes a directory with everything in it. `flags` are those of the effect: its cause, such as EFFECT_EXPIRED, or 0
+ * for a Redis flush. Add EFFECT_HOLD if the request's session will hold the directory. */
 int exec_detach(struct exec *exec, struct inode *dir, uint32_t flags);
 /* Returns whether this directory or an ancestor has expired or been removed. Every request then sees the directory as
  * empty. */

@@ -1,5 +1,6 @@
 /* Removes directories together with their contents. This happens when a directory expires, when a large eviction unit
- * is evicted, and when a client removes or replaces a directory whose entries have all expired.
+ * is evicted, and when a client removes or replaces a directory whose entries have all expired. A Redis flush does it
+ * too, and the target of a slot migration repeats it for the source.
  *
  *   EFFECT_DETACH ──> unreachable by name ──> store_reap, a slice at a time: UNLINK, RMDIR, ... RELEASE
  *
@@ -77,8 +78,9 @@ int64_t exec_expires_ns(const struct exec *exec, const struct inode *inode)
 
 /* --- reaping --- */
 
-/* Removes one inode, searching from the directory of the previous removal. That directory's id suffices as a cursor,
- * because nothing else removes inodes there. Returns the number of inodes removed. */
+/* Removes at most one name. At least one directory must be detached. Returns 1 if it has removed a name or released the
+ * top directory, 0 if it has only moved up, or a negative error. The search starts at reaper.dir, the directory of the
+ * previous removal. That cursor is an id, so it stays safe if store_expire removes names there. */
 static int reap_one(struct exec *exec)
 {
     struct store *store = exec->store;

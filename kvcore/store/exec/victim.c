@@ -6,7 +6,7 @@
 
 enum {
     APPLICATION_DIRS_MAX = 64, /* see keeps_unused_dirs */
-    UNIT_NAMES_MAX = 4096,     /* a larger unit is detached, which makes every mount look up all names again */
+    UNIT_NAMES_MAX = 4096,     /* a larger unit is detached with one effect, and store_reap frees it later */
     VICTIM_RECORD_BYTES = 3 * RECORD_NAME_BYTES, /* for each name: its removal, its last key, its directory's flags */
 };
 
@@ -254,6 +254,8 @@ bool victim_remove_lost(struct store *store, uint64_t id)
             return false;
         if (victim_remove(store, container ? container : file, container ? NULL : name) < 0)
             return false;
+
+        /* victim_remove may succeed and leave the name in place. The loop would then never end. */
         if ((file = tree_find(tree, id)) && inode_nlink(file) == nlink)
             return false;
     }
