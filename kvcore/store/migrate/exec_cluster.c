@@ -67,7 +67,8 @@ static int create_missing_copies(struct exec *exec)
     return rc;
 }
 
-/* Logs the map, and updates the unlogged state that depends on the shard's slots. */
+/* Logs the map, and updates the unlogged state that depends on the shard's slots. With an empty `map`, the shard leaves
+ * its cluster. Returns 0 or a negative error. If only create_missing_copies fails, the new map stays in effect. */
 static int apply_map(struct exec *exec, uint32_t number, struct bytes map)
 {
     struct store *store = exec->store;

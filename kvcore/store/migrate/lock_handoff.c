@@ -64,6 +64,7 @@ int lock_handoff_recall_leases(struct store *store, const struct migrating_set *
     if (migrating->slots) {
         leases_recall_where(&coherence->leases, is_recalled, &filter);
     } else { /* to a client's cache, this looks like the removal of the file */
+        /* A file from `tmpfile` has no name, so its effect gets a placeholder. */
         unlink.name = name ? dentry_name(name) : bytes_of("-");
         write_set_add_effect(&changed, &unlink);
         coherence_recall_effect(coherence, store->state.tree, NULL, &unlink);

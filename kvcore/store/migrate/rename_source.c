@@ -80,6 +80,7 @@ static int check_source(struct exec *exec, const struct lookup_result *from)
     if (blocker)
         return reject_cross_shard(exec, blocker);
 
+    /* As in a local rename, a new directory that eviction has left incomplete must not be published (entries.h). */
     bool to_top_level = to->id == ROOT_ID;
     if (to->kind == KV_REF_KEY)
         to_top_level = !to->name.len || !memchr(to->name.data, '/', to->name.len);
@@ -205,6 +206,8 @@ static int append_key(struct buf *out, const struct inode *inode)
 int rename_source_pack(const struct store *store, const struct rename_intent *intent, uint64_t position,
                        struct buf *bytes, struct migrate_request *msg)
 {
+    /* Without an inode, the request has the id 0 and only queries the result. That also applies to a file from
+     * `tmpfile` that its last holder has released. */
     const struct inode *inode = position == MIGRATE_POSITION_QUERY ? NULL : tree_find(store->state.tree, intent->id);
     msg->is_tree = inode && inode_is_dir(inode);
 

@@ -7,7 +7,9 @@
 #include "kvcore/store/session/fencing.h"
 #include "kvcore/store/state/effective_perm.h"
 
-enum { PASSES = 0, PARKS = 1 }; /* or a negative error */
+/* The result of a check: the request is executed here, or it waits and is checked again later. A check may also return
+ * a negative error, which it has set in the reply. */
+enum { PASSES = 0, PARKS = 1 };
 
 static const struct slot_ownership *ownership_of(const struct exec *exec) { return &exec->store->state.ownership; }
 
@@ -220,12 +222,15 @@ static bool touches_rename_of(struct exec *exec, const struct resolved_ref *reso
     return S_ISLNK(file->mode) || resolved->rc == -ENOTDIR;
 }
 
-/* Returns whether the request touches a file or directory in a cross-shard rename. */
+/* Returns whether the request touches a file or directory in a cross-shard rename. The caller then parks the request,
+ * because only the reply of the target decides which shard has that inode. */
 static bool touches_renamed_file(struct exec *exec, const struct kv_ref *ref)
 {
     const struct slot_ownership *ownership = ownership_of(exec);
     enum kv_op op = exec->request->op;
     bool follows = kv_op_info(op)->flags & KV_OP_F || exec->request->options & KV_OPT_FOLLOW;
+
+    /* Locks move to the target with the file (lock_handoff.h), so `lock` and `unlock` count as writes. */
     bool only_reads = !(kv_op_info(op)->flags & KV_OP_W) && op != KV_OP_LOCK && op != KV_OP_UNLOCK;
 
     /* The handler repeats this lookup, and reports its error. */
@@ -233,6 +238,7 @@ static bool touches_renamed_file(struct exec *exec, const struct kv_ref *ref)
     int rc = exec_lookup(exec, ref, follows, &lookup);
     exec->reply->error = 0;
 
+    /* An expired file counts too: requests for its old name wait until the rename has ended (rename_source.h). */
     struct resolved_ref resolved = {.ref = ref, .rc = rc, .is_missing = rc < 0 || !lookup.inode};
     if (rc >= 0)
         resolved.inode = lookup.inode ? lookup.inode : lookup.expired;
@@ -257,7 +263,8 @@ static bool touches_renamed_file(struct exec *exec, const struct kv_ref *ref)
     return false;
 }
 
-/* Checks one reference. Returns PASSES if its slot is open here and no cross-shard rename involves it. */
+/* Checks one reference. Returns PASSES if its slot is open here and no cross-shard rename involves it, and PARKS if it
+ * must wait for a migration or a rename. For a reference that is not on this shard, returns KV_MOVED or -ESTALE. */
 static int check_one(struct exec *exec, const struct kv_ref *ref)
 {
     int slot;
@@ -275,6 +282,7 @@ static int check_one(struct exec *exec, const struct kv_ref *ref)
         return redirect(exec, slot);
     }
 
+    /* A lock reclaim is never parked, because the migrator waits for it before it hands the locks over. */
     bool must_wait = access == SLOT_WAITING || (ownership_of(exec)->intent_count && touches_renamed_file(exec, ref));
     return must_wait && !is_lock_reclaim(exec) ? PARKS : PASSES;
 }
@@ -515,8 +523,9 @@ static int check_tmpfile(struct exec *exec)
                : kv_reply_fail(exec->reply, -ENOENT, "tmpfile: the directory has been removed");
 }
 
-/* Returns whether the request would join a migrating slot and one that stays. Renaming a file with a single name,
- * or a small directory, is allowed. */
+/* Returns whether the request involves both a migrating slot and one that stays, in a way that the migration cannot
+ * follow. The caller then rejects it with -EXDEV. Renaming a file with a single name, or a small directory, is
+ * allowed. */
 static bool crosses_migration(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -588,7 +597,7 @@ static bool is_target_remote(const struct exec *exec, int *ret_slot)
 }
 
 /* Checks `rename`, `link` and `copy`. If the target is on another shard, starts a cross-shard rename and parks the
- * request. */
+ * request. Once that rename has succeeded, fills the reply and returns RENAME_REPLIED. */
 static int check_two(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -603,6 +612,7 @@ static int check_two(struct exec *exec)
     if (rc != PASSES)
         return rc;
 
+    /* In a cluster with one shard, no target can be on another shard, even if its id is unknown or hidden. */
     int slot;
     if (!is_target_remote(exec, &slot) || ownership_of(exec)->is_only_shard) {
         rc = check_one(exec, &request->target);
