@@ -42,6 +42,8 @@ static int read_kind(struct exec *exec, enum lock_kind *ret_kind)
     return 0;
 }
 
+/* Builds the lock that the options of `lock`, `unlock` or `getlock` describe. The default is an exclusive flock.
+ * Returns 0, or -EINVAL or -EOVERFLOW with a message. */
 static int read_spec(struct exec *exec, struct lock_spec *ret_spec)
 {
     const struct kv_request *request = exec->request;
@@ -61,6 +63,8 @@ static int read_spec(struct exec *exec, struct lock_spec *ret_spec)
     if (spec.kind == LOCK_FLOCK && options & (KV_OPT_OFFSET | KV_OPT_LENGTH))
         return kv_reply_fail(exec->reply, -EINVAL, "%s: a lock of kind flock takes no offset or length",
                              kv_op_info(request->op)->name);
+
+    /* As in fcntl(2), a length of 0 has no upper end. */
     if (options & KV_OPT_LENGTH && request->length) {
         if (request->length - 1 > UINT64_MAX - spec.start)
             return kv_reply_fail(exec->reply, -EOVERFLOW, "%s: offset plus length overflows 64 bits",
@@ -482,7 +486,7 @@ struct lock_list {
 static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool waits)
 {
     if (name_lock_matches(id))
-        return true;
+        return true; /* a name lock has no inode, and only a hash of its key is stored (name_lock.h) */
 
     struct lock_list *list = user;
     const struct user *non_admin = list->exec->user;

@@ -285,8 +285,9 @@ static void forget_features(struct session *session)
     client->supports_xattr_digests = client->supports_targets = false;
 }
 
-/* Resumes or starts the resumable session for this connection. The client has dropped all its caches, so the session
- * has no leases left and no write waits for it. */
+/* Resumes or starts the resumable session for this connection, and stores it in outcome->session. The client has
+ * dropped all its caches, so the session has no leases left and no write waits for it. Sets *ret_resumed if the session
+ * existed, and *ret_expired if it had also expired. Returns 0, -EINVAL with a message, or an error of sessions_add. */
 static int attach_resumable(struct exec *exec, bool *ret_resumed, bool *ret_expired)
 {
     struct store *store = exec->store;

@@ -649,6 +649,8 @@ static bool is_known_id(const struct watches *watches, uint64_t id)
     return id == watches->id;
 }
 
+/* Replies with the events after the option `since`, or defers the reply until there are some. Fails with -ERANGE if the
+ * history lacks some of those events, so that a watcher never misses one unknowingly. */
 int exec_WATCH(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
