@@ -328,7 +328,7 @@ void export_after(struct exporter *exporter, const struct effect *effect)
             put_stamp(exporter, effect->ret_other); /* the inode has lost a name in an expired directory */
         return;
 
-    /* Unlinked inodes stay at the source, and the other two effects concern only this shard. */
+    /* Unlinked inodes stay at the source, and the other effects concern only this shard. */
     case EFFECT_RELEASE:
     case EFFECT_ALIGN:
     case EFFECT_SLOT_OWNERSHIP:

@@ -10,8 +10,8 @@
  * empty the copy is complete and stays complete, so the final pause of writes only has to wait for the end of the
  * stream.
  *
- * A file that is renamed into the slots is sent, and a file that is renamed out of them is removed at the target.
- * slot_check.h rejects every other operation that crosses the boundary.
+ * A file or small directory that is renamed into the slots is sent. One that is renamed out of them is removed at the
+ * target. slot_check.h rejects every other change of names that crosses the boundary.
  *
  * The stream starts with the spread directories that have slots in the migration, ancestors first, and the walk enters
  * each of them, whichever shard owns its name. A target that already has a copy keeps it (migrate_target.c,

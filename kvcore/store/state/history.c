@@ -120,10 +120,13 @@ static unsigned file_flags(const struct effect *effect)
         return effect->flags & EFFECT_TEMPORARY ? IS_CLOSED : 0;
 
     default:
+        /* A file that is renamed from another shard arrives as a link, without an event for its old name here. */
         return effect->flags & EFFECT_MOVED ? IS_MOVED : 0;
     }
 }
 
+/* Appends one event with the index and time of the effect. `to` is the new key of a rename or exchange, and otherwise
+ * empty. At the size limit, this discards the oldest block. */
 static void append_event(struct history *history, const struct effect *effect, enum history_kind kind, bool dir,
                          const struct split_key *key, struct bytes to)
 {

@@ -326,7 +326,9 @@ static int apply_incoming(struct slot_ownership *ownership, struct decode *decod
     return 0;
 }
 
-/* A commit record with the number 0 only sets the low-water mark. */
+/* Records this shard's decision on a cross-shard rename from another shard, and raises that shard's low-water mark. A
+ * commit record with the number 0 only sets the mark. Returns -EBADMSG or -ENOMEM on failure, and then changes
+ * nothing. */
 static int apply_commit(struct slot_ownership *ownership, struct decode *decode)
 {
     struct commit_record commit = {.from = (uint32_t)decode_varint_to(decode, SHARD_NUMBER_MAX)};
