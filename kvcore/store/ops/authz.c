@@ -149,7 +149,10 @@ static bool is_remote(const struct exec *exec, const struct kv_ref *ref)
     return exec->store->state.ownership.map && slot_check_is_remote(exec->store, ref);
 }
 
-/* Symlinks are followed only where the user may read. A key whose literal text has less than read permission is
+/* Fills `check` for a key and returns 0, even if the user has no permission. Returns IS_HARMLESS if the request will
+ * fail or be redirected anyway.
+ *
+ * Symlinks are followed only where the user may read. A key whose literal text has less than read permission is
  * therefore decided without the tree, unless it names a traverse-only directory. If a walk fails, the permission is
  * that of the point where it stopped. */
 static int follow_key(struct ref_check *check, const struct kv_ref *ref, bool follow)
@@ -190,8 +193,9 @@ static int follow_key(struct ref_check *check, const struct kv_ref *ref, bool fo
     return 0;
 }
 
-/* Finds the permission for an inode, and stops searching its names once it reaches `enough`. Returns IS_UNKNOWN for a
- * missing inode and for a hidden one alike. */
+/* Fills `check` for an inode and returns 0. Stops searching the inode's names once the permission reaches `enough`.
+ * Returns IS_UNKNOWN for a missing inode and for a hidden one alike, so that the user cannot probe for ids. Returns
+ * IS_HARMLESS for a spread directory on another shard. */
 static int follow_id(struct ref_check *check, uint64_t id, enum permission enough)
 {
     struct exec *exec = check->exec;
@@ -283,6 +287,8 @@ static bool stays_privileged(const struct kv_request *request, const struct inod
  * needs the permission `admin`. `inode` may be NULL. */
 static bool grants_privilege(const struct kv_request *request, unsigned flags, const struct inode *inode)
 {
+    /* Linux reserves these namespaces for privileged processes (xattr(7)). For example, `security.capability` gives
+     * capabilities to a program. */
     bool is_xattr = request->op == KV_OP_SETXATTR || request->op == KV_OP_REMOVEXATTR;
     if (is_xattr && (has_prefix(request->name, "trusted.") || has_prefix(request->name, "security.")))
         return true;
@@ -377,7 +383,8 @@ static int deny_limit(const struct ref_check *check)
         kv_op_info(check->exec->request->op)->name, check->user->name);
 }
 
-/* Checks that the user has `perm` for a resolved reference, and any further permission that the write needs. */
+/* Checks that the user has `perm` for a resolved reference, and any further permission that the write needs. Returns 0,
+ * or -EACCES with a message in the reply. */
 static int check_resolved(const struct ref_check *check, const struct kv_ref *ref, enum permission perm, unsigned flags)
 {
     const struct kv_request *request = check->exec->request;

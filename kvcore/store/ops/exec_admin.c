@@ -125,8 +125,8 @@ static void add_limit(const struct tree *tree, const struct dir_limit *limit, st
     fields_label_end(fields);
 }
 
-/* Adds the limits at or below `prefix`. Omits the directories that have been removed, and the copies that a slot
- * migration has made or left. */
+/* Adds the limits at or below `prefix` to `info`: the fields of the first SHOWN_MAX, and their total count. Omits the
+ * directories that have been removed, and the copies that a slot migration has made or left. */
 static void add_limits(const struct store *store, struct bytes prefix, struct kv_fields *fields)
 {
     enum { SHOWN_MAX = 250 };
@@ -135,7 +135,8 @@ static void add_limits(const struct store *store, struct bytes prefix, struct kv
     uint64_t count = tree->limits.count, shown = 0;
     char key[KEY_BYTES_MAX];
 
-    /* With a prefix, the loop visits every limit: it counts the matches, and always shows the prefix's own limit. */
+    /* With a prefix, the loop visits every limit: it counts the matches, and always shows the prefix's own limit.
+     * Without one, it stops at SHOWN_MAX, and all remaining limits count. */
     for (const struct dir_limit *limit = dir_limit_next(tree, 0); limit && (prefix.len || shown < SHOWN_MAX);
          limit = dir_limit_next(tree, limit->id)) {
         const struct inode *dir = tree_find(tree, limit->id);
@@ -282,10 +283,11 @@ struct space {
     uint64_t available_bytes; /* free, or known to be evictable */
 };
 
-/* Free space is the smaller of free memory and the disk space for the log. The total is derived from it, so that total
- * minus free is what the store contains. */
+/* Returns the whole store's space, regardless of directory limits. Free space is the smaller of free memory and the
+ * disk space for the log. The total is derived from it, so that total minus free is what the store contains. */
 static struct space space_of_store(struct store *store)
 {
+    /* The contents include the values in the bucket, but not the memory that only a snapshot needs. */
     const struct tree *tree = store->state.tree;
     uint64_t used = tree->mem.used - tree->mem.retained + tree->cold.bytes, max = store_max_size(store);
     struct store_storage *storage = store->storage;
@@ -300,6 +302,8 @@ static struct space space_of_store(struct store *store)
     uint64_t kept = evicts ? evict_protected_bytes(&store->evict) : used;
     uint64_t writable = MIN(kept < used && kept < max ? max - kept : left, disk_free);
 
+    /* `writable` is an estimate. What df(1) shows as available includes only what eviction is known to be able to
+     * free. */
     uint64_t evictable = eviction_evictable_bytes(store, NULL);
     uint64_t available = evictable ? MIN(max - MIN(store_size(store) - evictable, max), disk_free) : left;
     return (struct space){used + left, left, tree->inode_count + left / INODE_TYPICAL_BYTES, writable, available};

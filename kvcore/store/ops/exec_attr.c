@@ -44,7 +44,7 @@ static struct effect attr_effect(const struct exec *exec, struct inode *inode)
     return effect;
 }
 
-/* Changes the size, mode, owner and times that the options name, in one record. */
+/* Changes the size, mode, owner and times that the options name, in one record. Replies with the new attributes. */
 int exec_SETATTR(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -161,6 +161,8 @@ static int set_mark(struct exec *exec, uint64_t id, const char *name, struct byt
     return exec_apply(exec, &effect);
 }
 
+/* Sets whether sessions take turns at locking the file (locks.h). With the option `nx`, returns -EEXIST if the
+ * attribute exists, so that a mount cannot override a user's 0. */
 static int set_mapped(struct exec *exec, struct inode *inode, struct bytes value)
 {
     bool is_on = bytes_equal(value, bytes_of("1"));
@@ -175,8 +177,11 @@ static int set_mapped(struct exec *exec, struct inode *inode, struct bytes value
 
     uint64_t id = inode->id;
     int rc = set_mark(exec, id, XATTR_MAPPED, value);
+
+    /* A user's 1 makes hosts take turns even at a shared index, so it is recorded separately. */
     if (rc == 0 && is_on && is_by_user)
         rc = set_mark(exec, id, XATTR_MAPPED_BY_USER, value);
+
     if (rc == 0 && !is_on)
         locks_end_turns(&exec->store->locks, id);
     return rc;
@@ -292,7 +297,8 @@ static int apply_xattr(struct exec *exec, struct inode *inode, struct bytes name
     return is_evict ? remove_evict(exec, effect.id, effect.name) : 0;
 }
 
-/* Sets a virtual xattr, a directory's setting, an ACL or an ordinary xattr. */
+/* Sets a virtual xattr, a directory's setting, an ACL or an ordinary xattr. As in setxattr(2), a stored xattr gives
+ * -EEXIST with the option `nx`, and a missing one gives -ENODATA with `xx`. */
 int exec_SETXATTR(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -323,6 +329,7 @@ int exec_SETXATTR(struct exec *exec)
     if (is_protected_limit(request))
         return exec_reject_limit_change(exec);
 
+    /* A transient directory is removed when it is empty, and would lose the xattr, so it becomes permanent. */
     rc = admit_xattr(exec, inode, exists ? request->name.len + old.len : 0, request->name.len + value.len);
     if (rc == 0)
         rc = exec_make_permanent(exec, inode);

@@ -105,7 +105,8 @@ static struct effect fallocate_effect(const struct exec *exec, const struct inod
     return effect;
 }
 
-/* Extends a file, punches a hole or zeroes a range, and replies with the new size. */
+/* Extends a file, punches a hole or zeroes a range, and replies with the new size. Unlike fallocate(2), it reserves
+ * nothing: success means only that there is enough memory now. */
 int exec_FALLOCATE(struct exec *exec)
 {
     const struct kv_request *request = exec->request;

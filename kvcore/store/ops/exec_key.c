@@ -13,7 +13,8 @@
 #define AT_END UINT64_MAX
 
 /* Finds the file for a write of the request's value at `offset`, which may be AT_END, and admits the write. Creates an
- * empty file with its parents if there is none. */
+ * empty file with its parents if there is none. Returns 0 and sets *ret_inode; the caller then writes the value.
+ * Returns -EISDIR for a directory, and -EINVAL for any other inode that is no regular file. */
 static int file_to_write(struct exec *exec, uint64_t offset, struct inode **ret_inode)
 {
     struct lookup_result lookup;
@@ -29,6 +30,7 @@ static int file_to_write(struct exec *exec, uint64_t offset, struct inode **ret_
     if (offset > VALUE_BYTES_MAX || length > VALUE_BYTES_MAX - offset)
         return -EFBIG;
 
+    /* An empty value does not extend the file to `offset`, so that extension is not charged. */
     *ret_inode = lookup.inode;
     if (lookup.inode)
         return exec_admit_growth(exec, lookup.inode, length ? offset + length : 0,

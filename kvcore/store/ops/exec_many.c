@@ -66,7 +66,7 @@ int exec_EXISTS(struct exec *exec)
 }
 
 /* Finds the file for a key. Sets *ret_inode to NULL, for which `mget` replies nil, if there is no inode or it has no
- * value. Only an invalid key is an error. */
+ * value. Fails only for an invalid key, a symlink to another shard, or a lack of memory. */
 static int find_value(struct exec *exec, const struct kv_ref *ref, struct inode **ret_inode)
 {
     struct lookup_result lookup;
@@ -93,8 +93,8 @@ static int copy_value(struct buf *text, const struct inode *inode)
     return rc;
 }
 
-/* Replies with the value of each key, or nil. Copies all values into one buffer, because each may consist of many
- * pieces. */
+/* Replies with the value of each key, in order, or nil if the key is no regular file. Fails with -EFBIG if the values
+ * do not fit in one message. Copies all values into one buffer, because each may consist of many pieces. */
 int exec_MGET(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -167,7 +167,8 @@ static void charge_file(struct exec *exec, const struct inode *dir, size_t value
         exec_charge(exec, dir, NULL, charges_of_new_name(dir, S_IFREG) + value_len);
 }
 
-/* Checks whether a `set` of this key would succeed in the current tree, and adds its memory to *bytes. */
+/* Returns 0 if a `set` of this key would succeed in the current tree, or else its error. Adds its memory to *bytes, and
+ * changes nothing in the tree. `missing` carries the missing parents from one key of the request to the next. */
 static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes value, struct missing_parents *missing,
                     uint64_t *bytes, struct planned_key *ret_planned)
 {

@@ -222,7 +222,8 @@ int exec_READLINK(struct exec *exec)
     return S_ISLNK(inode->mode) ? exec_reply_value(exec, inode, 0, SYMLINK_BYTES_MAX) : -EINVAL;
 }
 
-/* Adds a hard link, or gives a file from `tmpfile` its first name. */
+/* Adds a hard link, or gives a file from `tmpfile` its first name. Replies with the file's attributes. Like link(2), it
+ * fails with -EEXIST instead of replacing a name. */
 int exec_LINK(struct exec *exec)
 {
     struct inode *inode;
@@ -377,7 +378,9 @@ static int check_rename_keeps_limits(struct exec *exec, const struct inode *sour
     return rc == 0 ? exec_check_keeps_limits(exec, source) : rc;
 }
 
-/* Renames an inode atomically, like renameat2(2). The effect checks the rules that depend only on the tree. */
+/* Renames an inode atomically, like renameat2(2). The effect checks the rules that depend only on the tree. With the
+ * option `hold`, replies with the id of a replaced inode that has lost its last name. In all other cases the reply is
+ * 0. */
 int exec_RENAME(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -553,7 +556,7 @@ static void prefetch_entries(const struct dir_scan_entry *found, size_t i, size_
         prefetch_line(inode_ext(dentry_inode(found[i + PREFETCH_DISTANCE].dentry)));
 }
 
-/* Replies with one page of a directory's visible entries after a cookie, in hash order. */
+/* Replies with one page of a directory's visible entries after a cookie, in hash order. An empty page means the end. */
 int exec_READDIR(struct exec *exec)
 {
     if (exec->request->options & KV_OPT_SHORT && exec->request->options & KV_OPT_LONG)
@@ -592,7 +595,8 @@ int exec_READDIR(struct exec *exec)
     }
     reply_entries(exec, entries, filled, KV_ENTRY_COOKIE_ATTR);
 
-    /* Marking the last page saves the client a request for the empty one. */
+    /* Marking the last page saves the client a request for the empty one. A traverse-only directory gets no mark,
+     * because the scan below would also find its hidden entries. */
     bool may_mark = exec->session->lease_client.supports_trees && !exec->authz.is_traverse_only;
     if (may_mark && filled && filled < max) /* a short page may also end before a group of equal cookies */
         exec->reply->is_last_page = !dir_scan(inode_dir(dir), after, found, max);

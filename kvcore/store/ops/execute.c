@@ -120,7 +120,8 @@ static struct durability_wait commit_wait_of(const struct exec *exec, enum durab
     if (exec->changed)
         return store_wait_least(store, (struct durability_wait){exec->index, level, false});
 
-    /* A `hello` or a ping that changes nothing may still depend on the replicas. */
+    /* A `hello` or a ping that changes nothing may still depend on the replicas. The ping has no index to wait for: at
+     * the level `replicated`, its reply waits only for the primary's lease (outbox.c). */
     if (exec->outcome->session && must_await_start(store, exec->outcome->session))
         return (struct durability_wait){exec->outcome->session->hello_index, DURABILITY_REPLICATED, false};
     if (store->is_replicated && exec->request->op == KV_OP_PING && ping_needs_lease(exec->session))
@@ -306,7 +307,8 @@ static bool may_fit_without_eviction(const struct exec *exec)
 }
 
 /* Evicts and calls the handler again, after it has run out of memory before its first effect. The evictions' records
- * may have used up the space in the log, so that is checked again. */
+ * may have used up the space in the log, so that is checked again. Returns the handler's result, -EINPROGRESS if the
+ * request must yield, or an error with a message if memory or log space is still lacking. */
 static int call_after_eviction(struct exec *exec)
 {
     bool is_rechecked = exec->authz.needs_recheck || exec->authz.is_recheck;
@@ -366,7 +368,7 @@ static void count_lookups(struct store_stats *stats, const struct kv_request *re
         break;
 
     default:
-        return;
+        return; /* exec_RESP counts the keys of Redis commands */
     }
 
     stats->hits += found;
@@ -380,7 +382,8 @@ static void uncount_request(struct store *store, const struct kv_request *reques
     store->stats.op_counts[activity_label(store, request).op]--;
 }
 
-/* Returns the approximate size of the values and names in a reply. */
+/* Returns the approximate size of the values and names in a reply, by which exec_check_reply_size decides whether the
+ * request must yield. A reply of another kind counts as 0. */
 static uint64_t data_bytes(const struct kv_reply *reply)
 {
     enum { ATTR_BYTES = 64 };
@@ -399,7 +402,7 @@ static uint64_t data_bytes(const struct kv_reply *reply)
 }
 
 /* Runs the handler, evicting if it needs memory. Then ends the request's record, completes the reply, and determines
- * what the reply must wait for. */
+ * what the reply must wait for. A failure is reported in the reply, and a yield in exec->outcome. */
 static void run_handler(struct exec *exec, enum durability level)
 {
     struct store *store = exec->store;
@@ -579,6 +582,7 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     /* A resent write gets its original reply, even if its permission or its slot has changed since. */
     const struct cached_reply *cached = find_cached_reply(store, session, request->op);
     if (cached) {
+        /* The client learns the id of an unlinked inode from this reply, so its session must now hold that inode. */
         if (cached->held && !is_zero_reply(cached, request))
             store_take_reserved(store, session, request, cached->held);
         replay(store, cached, level, &outcome);

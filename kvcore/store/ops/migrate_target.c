@@ -89,7 +89,8 @@ static bool is_importing_inode(const struct exec *exec, uint64_t id)
     return inode && !tree_spread_of(exec->tree, inode) && is_importing(exec, tree_inode_slot(exec->tree, inode));
 }
 
-/* Returns whether the effect changes only the slots being imported. A spread directory also holds other slots. */
+/* Returns whether the effect changes only the slots being imported, so that it cannot harm data that clients see. A
+ * spread directory also holds other slots, so it is never inside; import_effect checks it separately. */
 static bool stays_inside(const struct exec *exec, const struct effect *effect)
 {
     switch (effect->kind) {
@@ -121,7 +122,8 @@ static bool stays_inside(const struct exec *exec, const struct effect *effect)
     }
 }
 
-/* Returns the root or spread directory that the effect creates or whose attributes it changes, or NULL. */
+/* Returns the root or spread directory that the effect creates or whose attributes it changes. Returns NULL for any
+ * other effect, which must then pass stays_inside. */
 static const struct spread_dir *copy_changed_by(const struct exec *exec, const struct effect *effect)
 {
     const struct spread_table *table = &exec->store->state.ownership.map->spreads;
@@ -133,7 +135,8 @@ static const struct spread_dir *copy_changed_by(const struct exec *exec, const s
     if (effect->kind == EFFECT_CREATE)
         return S_ISDIR(effect->mode) && dir == spread_by_name(table, effect->dir, effect->name) ? dir : NULL;
 
-    /* A spread directory cannot expire, so an EXPIRE may only clear the time. */
+    /* A spread directory cannot expire, so an EXPIRE may only clear the time. Of the root, the source sends only the
+     * mode, the owner and the xattrs (inode_stream_put_attrs). */
     bool is_attr = effect->kind == EFFECT_REMOVE_XATTR || effect->kind == EFFECT_RESTORE_TIMES ||
                    (effect->kind == EFFECT_EXPIRE && effect->expires_ns == INT64_MAX);
     return is_attr && dir != &spread_root ? dir : NULL;
@@ -157,12 +160,15 @@ static int merge_into_copy(struct exec *exec, struct effect *effect)
     return exec_apply(exec, effect);
 }
 
-/* Applies one effect of the stream. Returns MIGRATE_RETRY if it must wait, or -EPROTO if it would change anything
- * outside the migration. */
+/* Applies one effect of the stream. Returns 0, MIGRATE_RETRY if the source must resend it later, or an error that
+ * aborts the migration. The error is -EPROTO if the effect would change anything outside the migration. */
 static int import_effect(struct exec *exec, const struct migrate_request *msg, struct effect *effect,
                          struct migrate_reply *reply)
 {
     const struct slot_ownership *ownership = &exec->store->state.ownership;
+
+    /* Clients already use this shard's copy of the directory if the shard owns one of its slots, so the stream must not
+     * overwrite that copy. */
     const struct spread_dir *copy = copy_changed_by(exec, effect);
     if (copy && slot_ownership_part(ownership, copy).is_held)
         return merge_into_copy(exec, effect);
@@ -311,7 +317,8 @@ static int send_reply(struct exec *exec, const struct migrate_request *msg, stru
     return rc < 0 ? rc : exec_reply_bytes(exec, buf_bytes(out));
 }
 
-/* Handles a request from another shard's primary (migrate_msg.h), and replies with an encoded migrate_reply. */
+/* Handles a request from another shard's primary (migrate_msg.h), and replies with an encoded migrate_reply. A rejected
+ * migration or rename is such a reply too. A negative result means that the source gets no decision. */
 int exec_CARRY(struct exec *exec)
 {
     const struct slot_ownership *ownership = &exec->store->state.ownership;

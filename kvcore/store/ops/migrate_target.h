@@ -17,7 +17,8 @@ int migrate_target_admit(struct exec *exec, const struct migrate_request *msg);
 struct bytes migrate_target_reason(const struct exec *exec, int error);
 /* Returns the smallest version offset with which this store's next versions exceed the sender's. */
 uint64_t migrate_target_version_offset(const struct exec *exec, const struct migrate_request *msg);
-/* Handles a MIGRATE_FILE request (rename_target.c). A negative result means that the rename is still undecided. */
+/* Handles a MIGRATE_FILE request (rename_target.c). Returns 0 if *ret_reply is ready to be sent, even if it is a
+ * rejection. A negative result means that the rename is still undecided. */
 int rename_target_receive(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *ret_reply);
 /* Aborts the renames of large files for which no data has arrived for a long time, because their source may be gone
  * permanently. Returns whether others are still in progress, in which case it must be called again later. */

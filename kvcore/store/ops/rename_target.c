@@ -98,15 +98,16 @@ static void charge_target(struct exec *exec, const struct migrate_request *msg, 
     exec_charge(exec, lookup->dir, NULL, bytes - MIN(bytes, lookup->inode ? file_counts_charge(lookup->inode) : 0));
 }
 
-/* Checks that the file may have the new name. Returns 0, MIGRATE_RETRY, MIGRATE_EVICTED (check again), or the error
- * with which to reject the rename. */
+/* Checks that the file may have the new name, and admits the message. Returns 0 and fills `lookup`, or returns
+ * MIGRATE_RETRY, MIGRATE_EVICTED (check again), -EINPROGRESS if the request must yield, or the error with which to
+ * reject the rename. */
 static int check_target(struct exec *exec, const struct migrate_request *msg, uint64_t id, struct lookup_result *lookup,
                         struct migrate_reply *reply)
 {
     int slot;
     enum slot_access access = slot_check_ref(exec->store, &msg->target, &slot);
     if (access == SLOT_REMOTE)
-        return slot < 0 ? -ESTALE : KV_MOVED;
+        return slot < 0 ? -ESTALE : KV_MOVED; /* an id that is unknown here has no slot to redirect to */
     if (access == SLOT_WAITING)
         return migrate_target_retry(reply, "the slot of the new name is migrating");
 
@@ -129,7 +130,7 @@ static int check_target(struct exec *exec, const struct migrate_request *msg, ui
                 (msg->is_tree && is_losing_entry(exec, old))))
         return resolve_conflict(msg, reply);
 
-    if (!lookup->dir)
+    if (!lookup->dir) /* the root, or a reference by id, is no name */
         return -EINVAL;
     rc = lookup->inode ? check_replaced(exec, msg, lookup->inode) : exec_check_parent(lookup);
     if (rc == 0)
@@ -141,7 +142,8 @@ static int check_target(struct exec *exec, const struct migrate_request *msg, ui
     return migrate_target_admit(exec, msg);
 }
 
-/* Creates the file as an unlinked inode, or adds a piece to it. */
+/* Creates the file as an unlinked inode, or adds a piece to it. Returns -EPROTO for an effect that does anything else.
+ * After an error, the effects before it remain applied. */
 static int unpack(struct exec *exec, const struct migrate_request *msg, uint64_t id)
 {
     int rc = 0;
@@ -396,7 +398,7 @@ int rename_target_receive(struct exec *exec, const struct migrate_request *msg, 
     const struct slot_ownership *ownership = &exec->store->state.ownership;
     struct coherence *coherence = exec->store->coherence;
     const struct commit_record *commit = slot_ownership_commit(ownership, msg->from, msg->number);
-    if (msg->number == 0)
+    if (msg->number == 0) /* no rename intent has this number */
         return -EPROTO;
 
     /* The reply to a resent request waits for the same things as the first: the recalls and, through a new record, the
