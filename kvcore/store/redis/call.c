@@ -68,6 +68,7 @@ int redis_reply_range(struct redis_call *call, const struct inode *file, uint64_
     offset = offset < size ? offset : size;
     length = length < size - offset ? length : size - offset;
 
+    /* The limit applies to what the client receives, and so not to a value that a script reads. */
     if (!call->script && call->out.out->len + length > reply_limit_bytes(call->exec->request->resp_flags)) {
         call->exceeds_reply_limit = true; /* the whole request fails, so the value need not be copied */
         return 0;

@@ -77,7 +77,8 @@ int redis_charge(struct redis_call *call, uint64_t work);
 int redis_parse_integer(struct redis_call *call, struct bytes text, int64_t *ret_number);
 
 /* Appends a range of a file's value as a bulk string, or null if `file` is NULL. The range is clipped to the value.
- * Fails the command if the reply would not fit in a message, or if memory runs out. */
+ * Fails the command if the reply would not fit in a message, or if memory runs out. Returns -EINPROGRESS if the request
+ * must yield. Beyond the request's reply limit, it only sets `exceeds_reply_limit` and returns 0. */
 int redis_reply_range(struct redis_call *call, const struct inode *file, uint64_t offset, uint64_t length);
 static inline int redis_reply_value(struct redis_call *call, const struct inode *file)
 {

@@ -270,6 +270,7 @@ int redis_eval(struct redis_call *call, redis_nested_runner *run)
     if (!store->scripts && !(store->scripts = script_engine_new()))
         return -ENOMEM;
 
+    /* What a script reads is not known in advance, so its reply may depend on any write so far. */
     int64_t cpu_us, work = exec->redis_work;
     exec_record_read_all(exec);
     size_t start = call->out.out->len;

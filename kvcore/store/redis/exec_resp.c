@@ -150,7 +150,7 @@ static int reader_next(struct command_reader *reader, struct redis_call *call)
     return select_command(call, &(struct kv_command){spec, decoded->args, decoded->count}, &reader->next_path);
 }
 
-/* Checks the arguments around the commands of a request from another process. */
+/* Checks the arguments around the commands of a request from another process. Returns 0, or -EINVAL with a message. */
 static int check_envelope(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -267,6 +267,8 @@ static int run_single(struct redis_call *call, struct command_reader *reader)
         rc = authorize(call);
     if (rc == 0 && call->spec->flags & RESP_WRITE && exec->store->storage)
         rc = admit_record(call, may_grow(call->spec), 0);
+
+    /* A script cannot wait for the bucket after its first write, so its keys are fetched now. */
     if (rc == 0 && call->spec->flags & RESP_SCRIPT && call->spec->flags & RESP_WRITE)
         rc = redis_fetch_cold_keys(call);
     if (rc < 0)
@@ -293,6 +295,9 @@ struct transaction {
     struct redis_plan plan;
 };
 
+/* Decodes and authorizes every command without running any, and adds up their needs in `transaction`. A negative result
+ * fails the whole request. A key that must first be fetched from the bucket is reported in tree->cold.read_error
+ * instead. */
 static int check_transaction(struct redis_call *call, struct command_reader *reader, struct transaction *transaction)
 {
     struct exec *exec = call->exec;
@@ -345,7 +350,9 @@ static void run_in_transaction(struct redis_call *call)
         exec_forget_lookups(exec);
 }
 
-/* Kept out of exec_RESP, whose common path then needs fewer registers. */
+/* Runs the commands of EXEC, and appends the array of their replies. If a watched key may have changed, it runs none
+ * and appends a null array. Returns 0 in both cases, even if commands have failed. A negative result fails the whole
+ * request. Kept out of exec_RESP, whose common path then needs fewer registers. */
 __attribute__((noinline)) static int run_transaction(struct redis_call *call, struct command_reader *reader)
 {
     const struct kv_request *request = call->exec->request;
@@ -353,17 +360,25 @@ __attribute__((noinline)) static int run_transaction(struct redis_call *call, st
     label_request(call->exec, &resp_specs[RESP_CMD_EXEC]);
     call->in_transaction = true;
     call->value_bytes_left = TRANSACTION_BYTES_MAX;
+
     int rc = check_transaction(call, reader, &transaction);
     if (rc < 0 || (rc = call->exec->tree->cold.read_error) < 0)
         return rc;
+
+    /* `name` has the tokens of WATCH. */
     exec_record_read_all(call->exec);
     if (request->name.len && !redis_watch_holds(call, request->name, request->inodes)) {
         resp_write_null_array(&call->out);
         return 0;
     }
+
+    /* The request cannot evict or wait after its first write, so all commands are admitted together. */
     if (transaction.writes && ((rc = admit_record(call, transaction.grows, transaction.plan.copied_bytes)) < 0 ||
                                (rc = redis_plan_admit(&transaction.plan)) < 0))
         return rc;
+
+    /* Read the commands a second time to run them. The first pass has followed each SELECT, so the database is reset
+     * too. */
     reader_close(reader);
     reader_init(reader, request);
     call->database = request->database;
@@ -451,6 +466,8 @@ static int run_in_script(struct redis_call *call, bool may_restart)
     exec->only_inspects = only_inspects[call->spec->id];
 
     int rc = exec->user ? authorize(call) : 0;
+
+    /* If an embedded mount is using the file of an undeclared key, the request yields and runs again. */
     if (rc == 0 && writes && may_restart && has_busy_undeclared_key(call))
         return -EINPROGRESS;
 

@@ -45,7 +45,8 @@ struct expire_conditions {
     bool nx, xx, gt, lt;
 };
 
-/* Returns 1 if it has replied to an unknown option; redis_fail would escape the bytes that Redis echoes. */
+/* Parses the options NX, XX, GT and LT. Returns 0, or fails the command if they conflict. For an unknown option it
+ * appends the error itself and returns 1, because redis_fail would escape the bytes that Redis echoes. */
 static int parse_conditions(struct redis_call *call, struct expire_conditions *conditions)
 {
     for (const struct bytes *arg = call->argv + 3; arg < call->argv + call->argc; arg++) {

@@ -17,8 +17,9 @@
 
 /* --- looking up --- */
 
-/* After a lookup has failed with -ENOTDIR, describes the path as if the regular file in its way were a missing
- * directory. Leaves lookup.dir NULL if something else is in the way. */
+/* After a lookup has failed with -ENOTDIR or -ENOENT, checks whether a regular file is in the way of the path. If so,
+ * sets `is_blocked`, and describes the path as if that file were a missing directory. Otherwise leaves lookup.dir NULL,
+ * which means that the key cannot be created. */
 static void find_blocker(const struct exec *exec, struct redis_key *key)
 {
     struct lookup_result *lookup = &key->lookup;

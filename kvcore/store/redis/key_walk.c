@@ -83,7 +83,9 @@ static bool precedes_value(const struct dir *any, struct bytes rest)
     return !name.len || dir_cookie(any, name) < dir_cookie(any, bytes_of(RESP_VALUE_NAME));
 }
 
-/* Opens the directories on a path, as far as they exist. The deepest one continues after the path's next name. */
+/* Opens the directories on a path, as far as they exist and the walk may enter them. The deepest one continues after
+ * the path's next name. The last name is opened only with `enters_last`, because a position ends in a name that is
+ * done. Returns 0, -ENOMEM, or -EINVAL for a malformed path. */
 static int open_path(struct key_walk *walk, struct buf *stack, struct bytes path, bool enters_last)
 {
     for (size_t at = 0; at < path.len;) {
@@ -99,7 +101,8 @@ static int open_path(struct key_walk *walk, struct buf *stack, struct bytes path
         bool is_dir = found && inode_is_dir(dentry_inode(found));
         at += name.len + 1;
 
-        /* The previous page has ended in this directory, and its file "@value" has replaced it since. */
+        /* The previous page has ended in this directory, and its file "@value" has replaced it since. The walk has not
+         * visited that file yet, so it continues at this name instead of after it. */
         if (found && !is_dir && slash && precedes_value(inode_dir(frame->dir), bytes_make(slash + 1, path.len - at)))
             frame->after--;
 
@@ -143,7 +146,8 @@ static int visit_entry(struct key_walk *walk, struct buf *stack, struct frame *f
 }
 
 /* Walks until the last frame with a path of at least `top_len` is closed. Each call visits a name, even without a
- * budget, so the position always advances. */
+ * budget, so the position always advances. Returns 1 if the walk is complete, 0 if it was stopped or has used its
+ * budget, or a negative error. */
 static int walk_frames(struct key_walk *walk, struct buf *stack, size_t top_len)
 {
     while (stack->len && last_frame(stack)->path_len >= top_len) {

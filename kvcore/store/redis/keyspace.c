@@ -349,8 +349,9 @@ static int parse_scan_options(struct redis_call *call, struct scan_options *ret_
     return 0;
 }
 
-/* With the option `cursor`, the reply has the keys' ids as a third element. kvproxy sends one cursor to all shards, and
- * needs the ids to cut the replies at the lowest next cursor. */
+/* Replies with the next cursor, which is 0 at the end, and one page of matching keys. With the option `cursor`, the
+ * reply has the keys' ids as a third element. kvproxy sends one cursor to all shards, and needs the ids to cut the
+ * replies at the lowest next cursor. */
 int redis_SCAN(struct redis_call *call)
 {
     struct listing listing;

@@ -30,6 +30,7 @@ static uint16_t *cell(const struct lcs_table *table, size_t i, size_t j)
     return &table->cells[i * (table->b_len + 1) + j];
 }
 
+/* Parses the arguments after the two keys into the zeroed `options`. Returns 0, or fails the command as Redis does. */
 static int parse_options(struct redis_call *call, struct lcs_options *options)
 {
     int rc = 0;
@@ -51,7 +52,8 @@ static int parse_options(struct redis_call *call, struct lcs_options *options)
     return rc;
 }
 
-/* A missing key, which is NULL, counts as an empty value. */
+/* Copies the two values into the table, and computes every cell. A missing key, which is NULL, counts as an empty
+ * value. Returns 0, after which the caller frees table->cells. Fails the command if the values are too long. */
 static int fill_table(struct redis_call *call, const struct inode *a, const struct inode *b, struct lcs_table *table)
 {
     uint64_t a_len = a ? inode_size(a) : 0, b_len = b ? inode_size(b) : 0;

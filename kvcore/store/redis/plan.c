@@ -96,7 +96,8 @@ static int add_write(struct redis_plan *plan, const struct redis_key *key, uint6
 }
 
 /* Adds the most memory that the current command can need for its key number `index`. Invalid arguments add nothing,
- * because the command will fail. */
+ * because the command will fail. Returns 0, -ENOMEM, or the error with which the command would fail in the current
+ * tree. */
 static int add_key(struct redis_plan *plan, size_t index, const struct redis_key *key)
 {
     const struct bytes *argv = plan->call->argv;

@@ -130,13 +130,15 @@ static int prepare_target(struct redis_call *call, struct key_pair *pair)
     return rc == 0 && may_move_source ? redis_key_find(call, pair->from.path, &pair->from) : rc;
 }
 
-/* The source must exist. If its path names a symlink, the symlink is renamed. */
+/* Gives the source's file the target's name, and replaces any key there. The source must exist. If its path names a
+ * symlink, the symlink is renamed. Returns 0 or a negative error, and appends no reply. */
 static int rename_key(struct redis_call *call, struct key_pair *pair)
 {
     struct exec *exec = call->exec;
     const struct lookup_result *from = &pair->from.lookup, *to = &pair->to.lookup;
 
-    /* Creating the target's parents may move the source, so the source's name is looked up afterwards. */
+    /* Creating the target's parents may move the source, so the source's name is looked up afterwards. If both keys
+     * lead to the same name, there is nothing to do. */
     int rc = prepare_target(call, pair);
     if (rc == 0)
         rc = pair->from.inode ? redis_key_find_name(call, &pair->from) : -ENOENT;

@@ -112,7 +112,8 @@ static int create_timer(void)
 /* --- the memory limit --- */
 
 /* Allocates, resizes or frees a block, as a lua_Alloc does. Keeps every block in the list, so that discard_state can
- * free it without Lua. */
+ * free it without Lua. Returns NULL after freeing, which `bytes` of 0 requests. If memory is lacking or
+ * SANDBOX_MEMORY_BYTES would be exceeded, also returns NULL, and leaves the block unchanged. */
 static void *resize(struct sandbox *sandbox, void *data, size_t old_bytes, size_t bytes)
 {
     /* For a new block, Lua passes the type of the object as `old_bytes`. */

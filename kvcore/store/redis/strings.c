@@ -69,9 +69,8 @@ struct set_options {
     bool replies_old;
 };
 
-/* The two functions below return how many of the `left` arguments an option takes, or 0 if it is unknown, incomplete
- * or in conflict with an earlier one. Repeating an option is no conflict. */
-
+/* Returns how many of the `left` arguments an expiry option takes, or 0 if it is unknown, incomplete or in conflict
+ * with an earlier one. Repeating an option is no conflict. */
 static size_t parse_expiry_option(const struct bytes *arg, size_t left, struct set_options *options)
 {
     enum expiry_option option = EXPIRY_PXAT;
@@ -85,6 +84,8 @@ static size_t parse_expiry_option(const struct bytes *arg, size_t left, struct s
     return taken;
 }
 
+/* Adds one option of SET to `options`. Returns how many of the `left` arguments it takes, or 0 if it is unknown,
+ * incomplete or in conflict with an earlier one. */
 static size_t parse_set_option(const struct bytes *arg, size_t left, struct set_options *options)
 {
     if (resp_arg_is(*arg, "get")) {
@@ -200,7 +201,8 @@ int redis_GETSET(struct redis_call *call)
     return set(call, call->argv[2], &(struct set_options){.replies_old = true});
 }
 
-/* Checks and admits all keys before it sets the first, so that either all change or none. */
+/* MSET and MSETNX. Checks and admits all keys before it sets the first, so that either all change or none. MSETNX
+ * replies 0, and sets nothing, if any key exists. */
 int redis_MSET(struct redis_call *call)
 {
     bool only_missing = call->spec->id == RESP_CMD_MSETNX;

@@ -64,7 +64,8 @@ int redis_value_set(struct redis_call *call, struct redis_key *key, struct bytes
     if (expires && expires_ns <= exec->expiry_now_ns)
         return key->inode ? redis_key_remove(call, key) : 0;
 
-    /* An argument of the request stays valid, so the log need not copy it. That of a script does not. */
+    /* An argument of the request stays valid, so the log need not copy it. That of a script does not. A value of up to
+     * REDIS_FLOAT_BYTES_MAX may be a counter's result on the stack, so it is copied too. */
     if (value.len > REDIS_FLOAT_BYTES_MAX && !call->script)
         exec->store->request_value = value;
 
