@@ -528,6 +528,19 @@ find_primary() { primary=$(on-x kv cluster status --json | jq -r '.shards[0].pri
     is 0a on-a ls $store
 }
 
+@test "a reset keeps a bucket that has the objects of two stores" {
+    local object=/run/disk/cache/kvfs-0123456789abcdef/0a/0123456789abcd0a
+    kv setup init --cache 16mb --bucket /run/disk/cache --max-size 100mb a
+    start_host a
+    on-a sh -ec 'chmod 755 /run; mkdir /run/disk; mount -t tmpfs -o size=200m,mode=755 none /run/disk'
+    installs 0 'created /run/disk/cache' a a.server setup server --no-start
+    on-a sh -ec 'mkdir -p /var/lib/kvfs /run/disk/cache/kvfs-fedcba9876543210; touch /var/lib/kvfs/node.conf'
+    on-a install -D /dev/null $object
+
+    exits 0 'kept the bucket' on-a kv setup reset --delete-data
+    on-a test -e $object
+}
+
 @test "a shared bucket needs its owner, and stays after a reset" {
     local install=(a a.server setup server --no-start) object=/run/nfs/kvfs-0123456789abcdef/owner
     kv setup init --cache 16mb --bucket /run/nfs --max-size 100mb a,b,c

@@ -300,6 +300,19 @@ static int remove_objects(int parent_fd, const char *name, const char *const *pa
     return rc;
 }
 
+static bool has_several_stores(const char *dir)
+{
+    DIR *stream = opendir(dir);
+    if (!stream)
+        return false;
+
+    unsigned count = 0;
+    for (const struct dirent *entry; (entry = readdir(stream));)
+        count += matches(STORE_NAME, entry->d_name);
+    closedir(stream);
+    return count > 1;
+}
+
 int setup_delete_bucket(struct setup *setup, const char *config, const char *data_dir, bool has_old_data)
 {
     /* A saved setting overrides kvcored.conf. */
@@ -311,11 +324,12 @@ int setup_delete_bucket(struct setup *setup, const char *config, const char *dat
     if (!*path)
         return 0;
 
-    /* Only a directory that kv setup has checked, or that the service has created, has no other store's objects. */
+    /* Only a directory that kv setup has checked, or that the service has created, has no other store's objects. The
+     * check of a moved bucket accepts any number of stores, because it cannot tell which is this one. */
     const char *dir = path[0] == '/' ? resolve(setup, path) : path, *drop_in = setup_read_text(setup, DROP_IN_FILE);
     bool is_checked = drop_in && strstr(drop_in, setup_format(setup, "\nRequiresMountsFor=%s\n", dir));
     bool is_inner = is_within(dir, data_dir) && strcmp(dir, data_dir) != 0;
-    if (!is_inner && (!is_checked || has_old_data)) {
+    if (!is_inner && (!is_checked || has_old_data || has_several_stores(dir))) {
         setup_report(setup, "kept the bucket %s, which other members or stores may use; delete it once none does",
                      path);
         return 0;
