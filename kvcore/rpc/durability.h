@@ -27,7 +27,8 @@ static inline bool durability_needs_sync(enum durability level)
 
 static inline bool durability_is_throttled(enum durability level) { return level >= DURABILITY_THROTTLED; }
 
-/* The condition for sending a reply: the log must reach `level` up to `index`. With index 0 the reply does not wait. */
+/* The condition for sending a reply: the log must reach `level` up to `index`. With index 0, the reply waits for no
+ * record, but from DURABILITY_REPLICATED on it still needs the primary's lease. */
 struct durability_wait {
     uint64_t index;
     enum durability level;
