@@ -170,6 +170,8 @@ static void begin_step(struct tier_node *node)
     skip_records(store, sim_record_at(sim.nodes[node->at].disk.tail)->index);
     role_set_readonly(&store->role, member->rejects_writes ? "too few members are in sync" : NULL);
 
+    /* A change of min-in-sync can release records between two steps of the member. */
+    sim_check_commit(node->at);
     uint64_t committed = member_releasable_index(member, 0);
     if (sim_has_bug(SHARD_DELETES_UNCOMMITTED) || (sim_has_bug(SHARD_SKIPS_FIRST_COMMIT) && !committed))
         committed = store->state.index;
