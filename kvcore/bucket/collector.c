@@ -4,7 +4,7 @@
  *
  * An object without a reference never gets one again, unless its upload is still in flight. After a power failure,
  * however, recovery could restore the reference, and so could a failover. A deletion therefore waits until the log is
- * synced and committed.
+ * committed, and synced on all in-sync members.
  *
  * These lists are not stored. Instead, the bucket is listed after each start, after a failure, and once an hour. That
  * finds the garbage of a crash, and also the objects that the bucket has lost.

@@ -12,9 +12,9 @@
  * the listing after each start deletes.
  *
  * Replicas: only a primary has a tier, from its promotion to its demotion, and each tier has ids of its own. A deletion
- * also waits until the log is committed, so that no later primary has a reference. An object that a listing finds may
- * be a later primary's, so the listing counts only if the lease was valid at its end. owner.h adds a guard that needs
- * no clock. A former primary's abandoned uploads are garbage for the next one.
+ * also waits until the log is committed, and synced on all in-sync members, so that no later primary has a reference.
+ * An object that a listing finds may be a later primary's, so the listing counts only if the lease was valid at its
+ * end. owner.h adds a guard that needs no clock. A former primary's abandoned uploads are garbage for the next one.
  *
  * Failures: a missing or damaged object is lost. Its reads fail with -EIO, and its files are evicted. Any other failure
  * of the bucket fails only the reads that need it, and removes nothing.
@@ -44,7 +44,7 @@ struct tier_host {
     void (*submit)(struct tier_host *host, struct bucket_job *job);
     /* Calls tier_run soon, but not during this call. */
     void (*schedule)(struct tier_host *host);
-    /* Returns the index up to which the log survives a power failure. */
+    /* Returns the index up to which this log, and that of each in-sync replica, survives a power failure. */
     uint64_t (*synced_index)(struct tier_host *host);
     /* Returns whether the log may get extents. If not, sets *ret_error unless that will pass soon. */
     bool (*allow_extents)(struct tier_host *host, struct bucket_error *ret_error);

@@ -71,7 +71,12 @@ static void submit(struct tier_host *host, struct bucket_job *job)
     bucket_threads_submit(io_of(host)->threads, job);
 }
 
-static uint64_t synced_index(struct tier_host *host) { return engine_log_synced(io_of(host)->engine); }
+static uint64_t synced_index(struct tier_host *host)
+{
+    const struct member *member = &io_of(host)->replication->member;
+    uint64_t synced = engine_log_synced(io_of(host)->engine);
+    return member->in_shard ? member_synced_by_all(member, synced) : synced;
+}
 
 /* Only the first upload waits for the other members. Afterwards, a member that is down must not stop the cache. */
 static bool allow_extents(struct tier_host *host, struct bucket_error *ret_error)

@@ -6,6 +6,7 @@ load ../lib/expect
 load ../lib/shard
 load ../lib/cluster
 load ../lib/bucket
+load ../lib/slow_disk
 
 CACHE=(--maxmemory 16mb --maxmemory-policy allkeys-lru)
 
@@ -19,6 +20,7 @@ setup() {
 
 teardown() {
     local name
+    release_disks
     for name in "${!NODE_PID[@]}"; do kill_node "$name"; done
     teardown_nodes
 }
@@ -190,6 +192,36 @@ has_findings() {
     make_cold
     has_big
     kv rm big second
+    wait_until has_no_objects
+}
+
+# A power failure could otherwise elect that replica, which would still refer to the object.
+@test "an object is deleted only after each in-sync replica has synced its release" {
+    is_long
+    local objects index
+    make_slow_disk
+    tolerate_stalls 60s
+    start_node a "${CACHE[@]}" "${BUCKET[@]}"
+    KV_STORE=kv://$(address_of a)
+    export KV_STORE
+    kv set big <big
+    make_cold
+    objects=$(bucket_objects)
+    with_disk b start_node b "${CACHE[@]}" "${BUCKET[@]}" --replica-of "$(address_of a)"
+    wait_until in_sync a b
+
+    # The primary's next sync follows a second later, and so after several runs of its tier.
+    has_synced() { [ "$(kv info persistence | sed -n 's/^.*synced_index://p')" -ge "$index" ]; }
+    set_disk b 'hang .aof'
+    for command in 'rm big' 'set small 1'; do
+        kv $command
+        index=$(kv info replication | sed -n 's/^\(replication\.\)\?index://p')
+        wait_until has_synced
+    done
+    in_sync a b
+    [ "$(bucket_objects)" = "$objects" ]
+
+    set_disk b 0
     wait_until has_no_objects
 }
 

@@ -200,7 +200,14 @@ static int64_t now_ms_at(int at) { return sim_clock_ms(at) + tiers.skipped_ms; }
 static int64_t read_mono_ms(struct clock *clock) { return now_ms_at(container_of(clock, struct tier_node, clock)->at); }
 static int64_t read_real_ns(struct clock *clock) { return (WALL_START_MS + read_mono_ms(clock)) * 1000000; }
 static void schedule(struct tier_host *host) { node_of(host)->next_tick_ms = 0; }
-static uint64_t synced_index(struct tier_host *host) { return sim_synced_index(node_of(host)->at); }
+
+static uint64_t synced_index(struct tier_host *host)
+{
+    int at = node_of(host)->at;
+    if (sim_has_bug(SHARD_DELETES_UNCOMMITTED) || sim_has_bug(SHARD_SKIPS_FIRST_COMMIT))
+        return sim_synced_index(at);
+    return member_synced_by_all(&sim.nodes[at].member, sim_synced_index(at));
+}
 
 static void submit(struct tier_host *host, struct bucket_job *job)
 {
