@@ -24,6 +24,11 @@ enum { BUCKET_PARTITIONS = 256, BUCKET_RUN_IDS = 1024, BUCKET_NAME_BYTES = 32 };
 
 static inline unsigned bucket_partition_of(uint64_t id) { return (unsigned)(id / BUCKET_RUN_IDS % BUCKET_PARTITIONS); }
 
+/* The highest bits of an id are its series, which all objects of a store have in common (owner.h). */
+enum { BUCKET_SERIES_SHIFT = 52, BUCKET_SERIES_COUNT = 1 << (64 - BUCKET_SERIES_SHIFT) };
+
+static inline unsigned bucket_series_of(uint64_t id) { return (unsigned)(id >> BUCKET_SERIES_SHIFT); }
+
 /* Writes PARTITION/ID, with 2 and 16 hexadecimal digits. */
 void bucket_format_name(uint64_t id, char ret_name[BUCKET_NAME_BYTES]);
 /* Appends the id to a listing if `name` is the ID of an object of this partition. Ignores any other name, so that the
@@ -33,8 +38,9 @@ int bucket_add_listed(struct buf *ids, unsigned partition, struct bytes name);
 struct bucket;
 
 struct bucket_ops {
-    /* Prepares the store's part of the bucket for its first object. May be NULL. */
-    int (*create)(struct bucket *bucket);
+    /* Prepares the store's part of the bucket for its first object, unless that has been done. Returns a hash that
+     * differs between places, and is equal for all nodes that use one place. May be NULL. */
+    int (*create)(struct bucket *bucket, uint64_t *ret_hash);
     /* Stores an object durably. Returns -ENOSPC if that would leave less than `log_bytes` for the node's log. */
     int (*put)(struct bucket *bucket, const char *name, struct bytes data, uint64_t log_bytes, struct errmsg *errmsg);
     /* Reads a whole object. Returns -ENOENT if it is missing, and -EBADMSG if it does not have this length. */

@@ -17,6 +17,7 @@
 #include <sys/statvfs.h>
 #include <sys/uio.h>
 #include <unistd.h>
+#include <xxhash.h>
 
 enum { NAME_BYTES = BUCKET_NAME_BYTES, DIR_FLAGS = O_RDONLY | O_DIRECTORY | O_CLOEXEC };
 
@@ -91,12 +92,30 @@ static int make_dir(const char *path)
     return sync_dir(AT_FDCWD, parent);
 }
 
+/* Two new file systems may assign the same inode number, and the hosts of an NFS mount differ in its device number. */
+static int hash_dir(const char *path, uint64_t *ret_hash)
+{
+    struct statx found;
+    if (statx(AT_FDCWD, path, 0, STATX_INO | STATX_BTIME, &found) < 0)
+        return last_error();
+
+    uint64_t identity[] = {found.stx_ino, 0, 0};
+    if (found.stx_mask & STATX_BTIME) {
+        identity[1] = (uint64_t)found.stx_btime.tv_sec;
+        identity[2] = found.stx_btime.tv_nsec;
+    }
+    *ret_hash = XXH3_64bits(identity, sizeof identity);
+    return 0;
+}
+
 /* The node may lack the permission to open the parent of a bucket that the operator has created. */
-static int dir_create(struct bucket *bucket)
+static int dir_create(struct bucket *bucket, uint64_t *ret_hash)
 {
     const struct bucket_dir *dir = dir_of(bucket);
     int rc = access(dir->path, F_OK) == 0 ? 0 : make_dir(dir->path);
-    return rc < 0 ? rc : make_dir(dir->store_path);
+    if (rc == 0)
+        rc = make_dir(dir->store_path);
+    return rc < 0 ? rc : hash_dir(dir->store_path, ret_hash);
 }
 
 /* --- put --- */

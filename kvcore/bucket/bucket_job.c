@@ -47,36 +47,66 @@ struct bucket_error bucket_job_error(const struct bucket_job *job)
 
 /* --- the owner --- */
 
-static int read_owner(struct bucket *bucket, struct bucket_owner *ret_owner, struct errmsg *errmsg)
+/* Returns -ENODEV if this place has not received the store's objects. An emptied `owner` yields a zeroed struct. */
+static int read_owner(struct bucket_job *job, struct bucket *bucket, struct bucket_owner *ret_owner,
+                      struct errmsg *errmsg)
 {
     char text[OWNER_BYTES];
     int rc = bucket->ops->get(bucket, OWNER_NAME, text, sizeof text, errmsg);
     *ret_owner = rc == 0 ? owner_decode(text) : (struct bucket_owner){0};
-    return rc == -ENOENT ? -ENODEV : rc == -EBADMSG ? 0 : rc;
+    if (!ret_owner->node)
+        return rc == -ENOENT ? -ENODEV : rc == -EBADMSG ? 0 : rc;
+
+    /* Any series suits a store without objects. A replica recognizes its primary's bucket by the epoch. */
+    if (job->may_create || job->claim == BUCKET_CLAIM_NONE)
+        job->series = owner_decode_series(text);
+    if (job->series != owner_decode_series(text))
+        return errmsg_set(errmsg, -ENODEV,
+                          "the store's objects were uploaded to another place; mount their disk, check the setting "
+                          "bucket or, if they are lost, empty `owner`");
+    return 0;
+}
+
+/* An object is lost only if this is the store's bucket. A web server may send one page for every name. */
+static int require_owner(struct bucket_job *job, struct bucket *bucket, struct errmsg *errmsg)
+{
+    struct bucket_owner owner;
+    int rc = read_owner(job, bucket, &owner, errmsg);
+    return rc == 0 && !owner.node ? -ENODEV : rc;
+}
+
+/* The series depends only on the place, so a former primary's late write of a new `owner` cannot change it. */
+static int create_bucket(struct bucket_job *job, struct bucket *bucket)
+{
+    uint64_t hash = 0;
+    int rc = bucket->ops->create ? bucket->ops->create(bucket, &hash) : 0;
+    job->series = bucket_series_of(hash);
+    return rc;
 }
 
 static int claim_bucket(struct bucket_job *job, struct bucket *bucket, struct errmsg *errmsg)
 {
     struct bucket_owner owner;
-    int rc = read_owner(bucket, &owner, errmsg);
-    if (rc == -ENODEV && job->may_create)
-        rc = bucket->ops->create ? bucket->ops->create(bucket) : 0;
+    int rc = read_owner(job, bucket, &owner, errmsg);
+    bool has_no_owner = rc == -ENODEV || (rc == 0 && !owner.node);
+    if (has_no_owner && job->may_create)
+        rc = create_bucket(job, bucket);
     if (rc < 0 || owner_equal(&owner, &job->self))
         return rc;
     if (job->claim != BUCKET_CLAIM_FORCE && !owner_yields_to(&owner, &job->self))
         return -EBUSY;
 
     char text[OWNER_BYTES + 1];
-    owner_encode(&job->self, text);
+    owner_encode(&job->self, job->series, text);
     job->action = "write to";
     return bucket->ops->put(bucket, OWNER_NAME, bytes_make(text, OWNER_BYTES), 0, errmsg);
 }
 
 /* The epoch shows that this is the primary's bucket, and not one that this node has used alone as a primary. */
-static int find_primary(const struct bucket_job *job, struct bucket *bucket, struct errmsg *errmsg)
+static int find_primary(struct bucket_job *job, struct bucket *bucket, struct errmsg *errmsg)
 {
     struct bucket_owner owner;
-    int rc = read_owner(bucket, &owner, errmsg);
+    int rc = read_owner(job, bucket, &owner, errmsg);
     if (rc < 0 && (rc != -ENODEV || errmsg->text[0]))
         return rc;
     return owner.shard && owner.shard == job->self.shard && owner.epoch >= job->self.epoch ? 0 : -ESTALE;
@@ -127,27 +157,27 @@ static int run_get(struct bucket_job *job, struct bucket *bucket, struct errmsg 
     if (rc != -ENOENT && rc != -EBADMSG)
         return rc;
 
-    /* The object is lost only if this is the store's bucket. A web server may send one page for every name. */
-    struct bucket_owner owner;
-    int owner_rc = read_owner(bucket, &owner, errmsg);
-    if (owner_rc < 0)
-        return owner_rc;
-    return owner.node ? rc : -ENODEV;
+    int owner_rc = require_owner(job, bucket, errmsg);
+    return owner_rc < 0 ? owner_rc : rc;
 }
 
 static int run_list(struct bucket_job *job, struct bucket *bucket, struct errmsg *errmsg)
 {
     int rc = bucket->ops->list(bucket, (unsigned)job->id, &job->data, errmsg);
-    if (rc == 0 && job->data.len)
+    if (rc < 0)
+        return rc;
+    if (job->data.len)
         qsort(job->data.data, job->data.len / sizeof(uint64_t), sizeof(uint64_t), compare_ids);
-    return rc;
+
+    /* The objects that a listing lacks count as lost, and the last check may be CHECK_PERIOD_MS old. */
+    return require_owner(job, bucket, errmsg);
 }
 
 static int run_delete(struct bucket_job *job, struct bucket *bucket, struct errmsg *errmsg)
 {
     /* The owner is read after the listing that has found these objects. Another node writes it before it uploads. */
     struct bucket_owner owner;
-    int rc = read_owner(bucket, &owner, errmsg);
+    int rc = read_owner(job, bucket, &owner, errmsg);
     if (rc < 0 || !owner_yields_to(&owner, &job->self))
         return rc < 0 ? rc : -EBUSY;
 

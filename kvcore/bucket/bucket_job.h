@@ -37,7 +37,8 @@ struct bucket_job {
 
     struct bucket_owner self; /* the node that has submitted the job */
     enum bucket_claim claim;
-    bool may_create; /* no file refers to an object, so a missing bucket is a new one */
+    unsigned series; /* of the store's objects; with may_create, a CHECK sets it to that of the bucket */
+    bool may_create; /* the store has no objects and cannot upload any, so a missing bucket is a new one */
     bool has_owner;  /* a CHECK has found or written the right owner, even if its probe has failed */
 
     int rc; /* after a GET, -EBADMSG also for a wrong checksum */

@@ -6,6 +6,10 @@
  *
  * The object also shows that the bucket is the right one. Without it, a missing object would mean a wrong prefix or an
  * unmounted disk as well as a loss. An operator empties it to hand the bucket to the next node that asks.
+ *
+ * A store may leave an `owner` in two places, for example below a mount point and on the disk that was mounted there
+ * later. So a new `owner` gets a series that depends on its place, and that is part of each id (bucket.h). An `owner`
+ * with another series than the store's objects is in the wrong place, and counts as missing.
  */
 #ifndef KV_BUCKET_OWNER_H
 #define KV_BUCKET_OWNER_H
@@ -14,7 +18,7 @@
 
 #define OWNER_NAME "owner"
 
-enum { OWNER_BYTES = 3 * 17 }; /* three numbers of 16 hexadecimal digits, each with a space or a newline */
+enum { OWNER_BYTES = 4 * 17 }; /* four numbers of 16 hexadecimal digits, each with a space or a newline */
 
 /* A zeroed struct means that the bucket has no owner. */
 struct bucket_owner {
@@ -22,9 +26,11 @@ struct bucket_owner {
     uint64_t shard, epoch; /* both 0 on a single server */
 };
 
-void owner_encode(const struct bucket_owner *owner, char ret_text[OWNER_BYTES + 1]);
+void owner_encode(const struct bucket_owner *owner, unsigned series, char ret_text[OWNER_BYTES + 1]);
 /* Returns a zeroed struct if the text is invalid. */
 struct bucket_owner owner_decode(const char text[OWNER_BYTES]);
+/* The result is meaningless if the text is invalid. */
+unsigned owner_decode_series(const char text[OWNER_BYTES]);
 
 bool owner_equal(const struct bucket_owner *a, const struct bucket_owner *b);
 /* Returns whether the primary `self` may replace this owner, and delete objects. */

@@ -170,13 +170,16 @@ static void count_job(struct tier *tier, const struct bucket_job *job)
 
 static void complete_check(struct tier *tier, const struct bucket_job *job)
 {
-    /* An operator may have replaced the bucket, and a listing finds the objects that are missing now. */
     bool was_confirmed = tier->checker.is_confirmed;
     checker_complete(&tier->checker, job, tier_now_ms(tier));
-    if (tier->checker.is_confirmed && !was_confirmed) {
-        tier->collector.next_partition = 0;
-        tier->collector.listing_due_ms = 0;
-    }
+    if (was_confirmed || !tier->checker.is_confirmed)
+        return;
+
+    uploader_set_series(&tier->uploader, job->series);
+
+    /* An operator may have replaced the bucket, and a listing finds the objects that are missing now. */
+    tier->collector.next_partition = 0;
+    tier->collector.listing_due_ms = 0;
 }
 
 void tier_complete(struct tier *tier, struct bucket_job *job)
@@ -274,6 +277,10 @@ struct tier *tier_new(struct store *store, struct tier_host *host, const struct 
     tier->info.add = add_info;
     object_cache_init(&tier->cache);
     uploader_init(&tier->uploader, options->first_id, tier_now_ms(tier));
+
+    uint64_t object_id;
+    if (radix_next(&tier_tree(tier)->cold.objects, 0, &object_id))
+        uploader_set_series(&tier->uploader, bucket_series_of(object_id));
 
     store->tier = &tier->base;
     tier_tree(tier)->cold.source = &tier->cache.source;

@@ -53,7 +53,7 @@ struct tier_host {
 struct tier_options {
     const char *location; /* for messages; copied */
     uint64_t max_bytes;   /* the setting max-size */
-    uint64_t first_id;    /* of the objects that this process creates; must be random */
+    uint64_t first_id;    /* of the objects that this process creates, apart from their series; must be random */
     struct bucket_limits limits;
     struct bucket_owner self;
     bool is_restored; /* take the bucket from any owner */

@@ -4,7 +4,11 @@
 
 void tier_submit(struct tier *tier, struct bucket_job *job)
 {
-    job->may_create = tier_tree(tier)->cold.objects.count == 0;
+    /* No upload starts before the check has confirmed the owner, so the series cannot change under an object. */
+    bool has_objects = tier_tree(tier)->cold.objects.count || tier->uploader.upload_count;
+    job->may_create = !has_objects && !tier->checker.is_confirmed;
+    job->series = bucket_series_of(tier->uploader.next_id);
+
     job->self = tier->checker.self;
     job->submitted_ns = clock_mono_ns(tier->store->options.clock);
     tier->host->submit(tier->host, job);

@@ -181,6 +181,8 @@ void prefetcher_on_read(struct tier *tier, uint64_t file_id, bool is_miss);
 
 void uploader_init(struct uploader *uploader, uint64_t first_id, int64_t now_ms);
 void uploader_close(struct tier *tier);
+/* Gives the next uploads ids of this series. */
+void uploader_set_series(struct uploader *uploader, unsigned series);
 /* Updates the backlog after the file has changed from `offset` on, or was freed. */
 void uploader_record_write(struct tier *tier, uint64_t file_id, uint64_t offset);
 /* Adds the file to the backlog if it is missing there. */

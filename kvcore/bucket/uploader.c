@@ -345,6 +345,13 @@ void uploader_init(struct uploader *uploader, uint64_t first_id, int64_t now_ms)
     TAILQ_INIT(&uploader->files);
 }
 
+void uploader_set_series(struct uploader *uploader, unsigned series)
+{
+    /* The ids continue in the lower half of the series, so that they never reach the next one. */
+    uint64_t position = uploader->next_id % (UINT64_C(1) << (BUCKET_SERIES_SHIFT - 1));
+    uploader->next_id = (uint64_t)series << BUCKET_SERIES_SHIFT | position;
+}
+
 void uploader_close(struct tier *tier)
 {
     while (!TAILQ_EMPTY(&tier->uploader.files))

@@ -149,10 +149,10 @@ static void close_bucket(struct tier_io *io)
 
 static int open_tier(struct tier_io *io)
 {
-    /* The ids start in the lower half, so that they never wrap around to 0, which means no object. */
+    /* The first id is odd, so that it is not 0 in any series. The id 0 means no object. */
     const struct tier_options options = {.location = io->bucket->location,
                                          .max_bytes = io->config->size_bytes_max,
-                                         .first_id = random_nonzero() / 2 + 1,
+                                         .first_id = random_nonzero() | 1,
                                          .limits = io->bucket->limits,
                                          .self = self_of(io),
                                          .is_restored = io->is_restored};

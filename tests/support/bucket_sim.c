@@ -42,6 +42,12 @@ void bucket_sim_fail(struct bucket_sim *sim, int error)
 /* Returns the id in an object's name, or 0 for `owner` and the probes. */
 static uint64_t id_of(const char *name) { return strchr(name, '/') ? strtoull(strchr(name, '/') + 1, NULL, 16) : 0; }
 
+static int sim_create(struct bucket *bucket, uint64_t *ret_hash)
+{
+    *ret_hash = sim_of(bucket)->place_hash;
+    return 0;
+}
+
 static int sim_put(struct bucket *bucket, const char *name, struct bytes data, uint64_t log_bytes,
                    struct errmsg *errmsg)
 {
@@ -184,7 +190,8 @@ void bucket_sim_expect_exact(const struct bucket_sim *sim)
 
 void bucket_sim_init(struct bucket_sim *sim)
 {
-    static const struct bucket_ops ops = {.put = sim_put, .get = sim_get, .remove = sim_remove, .list = sim_list};
+    static const struct bucket_ops ops = {
+        .create = sim_create, .put = sim_put, .get = sim_get, .remove = sim_remove, .list = sim_list};
     const struct bucket_limits limits = {
         .file_bytes_min = 4096, .upload_bytes_max = 4 << 20, .deletions_max = 1, .read_ahead_max = 8};
     *sim = (struct bucket_sim){.bucket = {&ops, "sim", limits}, .host = {.submit = submit, .schedule = schedule}};

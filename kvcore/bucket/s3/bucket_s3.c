@@ -11,6 +11,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
+#include <xxhash.h>
 
 enum {
     ERROR_BODY_BYTES = 16 << 10,
@@ -214,8 +215,17 @@ static void s3_free(struct bucket *bucket)
     free(s3);
 }
 
+/* A prefix exists as soon as it has an object. */
+static int s3_create(struct bucket *bucket, uint64_t *ret_hash)
+{
+    const char *endpoint = ((struct bucket_s3 *)bucket)->settings.endpoint;
+    uint64_t seed = XXH3_64bits(endpoint, strlen(endpoint));
+    *ret_hash = XXH3_64bits_withSeed(bucket->location, strlen(bucket->location), seed);
+    return 0;
+}
+
 static const struct bucket_ops s3_ops = {
-    .put = s3_put, .get = s3_get, .remove = s3_remove, .list = s3_list, .free = s3_free};
+    .create = s3_create, .put = s3_put, .get = s3_get, .remove = s3_remove, .list = s3_list, .free = s3_free};
 
 struct bucket *bucket_s3_new(const char *url, const struct s3_settings *settings, uint64_t store_id,
                              const struct s3_timing *timing)

@@ -230,6 +230,29 @@ for i in range(300):
     check_files later 20
 }
 
+@test "a disk that was mounted after the first start keeps its files while it is unmounted" {
+    is_long
+    start_bucket_server
+    wait_until bucket_field_is state ok
+    stop_server
+    mv "$T/bucket" "$T/mount-point"
+    start_bucket_server
+    write_files old 3
+    make_cold
+
+    mv "$T/bucket" "$T/unmounted"
+    mv "$T/mount-point" "$T/bucket"
+    exits 4 'uploaded to another place' kv get old1
+    stop_server
+    start_bucket_server
+    wait_until bucket_field_is state failing
+
+    rm -r "$T/bucket"
+    mv "$T/unmounted" "$T/bucket"
+    wait_until bucket_field_is state ok
+    check_files old 3
+}
+
 @test "a store whose bucket is lost evicts the cold files once an empty owner exists" {
     is_long
     start_bucket_server

@@ -128,7 +128,7 @@ static int use_owner(struct running_job *running, const struct bucket_call *call
     if (call->kind == CALL_GET) {
         /* With this bug, a former primary still finds itself. */
         char own[OWNER_BYTES + 1];
-        owner_encode(&running->job->self, own);
+        owner_encode(&running->job->self, running->job->series, own);
         bool is_hidden = sim_has_bug(SHARD_LISTS_UNLEASED) && running->job->self.epoch < sim_bucket_owner().epoch;
         memcpy(running->owner, is_hidden ? own : shared.owner, OWNER_BYTES);
         return shared.has_owner ? 0 : -ENOENT;

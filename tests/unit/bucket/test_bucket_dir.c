@@ -30,7 +30,8 @@ static int setup(void **state)
     if (!mkdtemp(top) || chdir(top) < 0)
         return -1;
     bucket = bucket_dir_new("bucket", STORE_ID, ".");
-    return bucket->ops->create(bucket);
+    uint64_t hash;
+    return bucket->ops->create(bucket, &hash);
 }
 
 static int remove_entry(const char *path, const struct stat *status, int type, struct FTW *walk)
@@ -163,10 +164,15 @@ static struct bucket_job *new_put(uint64_t id)
     return job;
 }
 
+static unsigned series; /* of the last bucket that was created */
+
 /* Runs a job without data, and returns its result. */
 static int run(struct bucket_job job)
 {
+    job.series = series;
     bucket_job_run(&job, bucket);
+    if (job.has_owner && job.may_create)
+        series = job.series;
     return job.rc;
 }
 
@@ -196,6 +202,19 @@ static void a_check_creates_the_bucket_only_if_it_may_and_leaves_no_probe(void *
     assert_int_equal(create(single), 0);
     assert_int_equal(mode_of(STORE_DIR "/owner"), S_IFREG | 0600);
     assert_true(unlink(STORE_DIR "/owner") == 0 && rmdir(STORE_DIR) == 0);
+}
+
+static void the_hash_changes_only_with_the_directory(void **state)
+{
+    (void)state;
+    uint64_t first, again, other;
+    assert_true(bucket->ops->create(bucket, &first) == 0 && create(single) == 0);
+    assert_int_equal(bucket->ops->create(bucket, &again), 0);
+    assert_int_equal(again, first);
+
+    assert_int_equal(rename(STORE_DIR, STORE_DIR ".moved"), 0);
+    assert_int_equal(bucket->ops->create(bucket, &other), 0);
+    assert_int_not_equal(other, first);
 }
 
 static void a_copy_deletes_nothing_until_it_is_given_the_bucket(void **state)
@@ -255,6 +274,7 @@ static void a_job_verifies_checksums(void **state)
     (void)state;
     assert_int_equal(create(single), 0);
     struct bucket_job *job = new_put(ID);
+    job->series = series;
     bucket_job_run(job, bucket);
     assert_int_equal(job->rc, 0);
 
@@ -276,6 +296,7 @@ static void a_failed_deletion_does_not_keep_the_other_objects(void **state)
     memcpy(job->data.data, ids, sizeof ids);
     job->self = single;
     assert_int_equal(create(single), 0);
+    job->series = series;
     bucket_job_run(job, bucket);
     assert_int_equal(job->rc, -EISDIR);
     assert_int_equal(get(ID + 1, 5), -ENOENT);
@@ -342,6 +363,7 @@ int main(void)
         DIR_TEST(foreign_files_are_not_listed),
         DIR_TEST(an_upload_leaves_space_for_a_log_on_the_same_disk),
         DIR_TEST(a_check_creates_the_bucket_only_if_it_may_and_leaves_no_probe),
+        DIR_TEST(the_hash_changes_only_with_the_directory),
         DIR_TEST(a_copy_deletes_nothing_until_it_is_given_the_bucket),
         DIR_TEST(the_bucket_passes_to_each_later_primary_of_the_shard),
         DIR_TEST(an_object_is_lost_only_in_a_bucket_with_an_owner),

@@ -52,8 +52,9 @@ static void an_owner_is_one_line_of_fixed_length(void **state)
     (void)state;
     const struct bucket_owner owner = {UINT64_MAX, 0xab, 1};
     char text[OWNER_BYTES + 1];
-    owner_encode(&owner, text);
-    assert_string_equal(text, "ffffffffffffffff 00000000000000ab 0000000000000001\n");
+    owner_encode(&owner, BUCKET_SERIES_COUNT - 1, text);
+    assert_string_equal(text, "ffffffffffffffff 00000000000000ab 0000000000000001 0000000000000fff\n");
+    assert_int_equal(owner_decode_series(text), BUCKET_SERIES_COUNT - 1);
 
     const struct bucket_owner decoded = owner_decode(text);
     assert_memory_equal(&decoded, &owner, sizeof owner);
@@ -64,7 +65,7 @@ static void a_damaged_owner_is_no_owner(void **state)
     (void)state;
     for (size_t at = 0; at < OWNER_BYTES; at++) {
         char text[OWNER_BYTES + 1];
-        owner_encode(&self, text);
+        owner_encode(&self, 1, text);
         text[at] = at % 2 ? '\0' : '-';
         const struct bucket_owner decoded = owner_decode(text);
         assert_true(owner_equal(&decoded, &(struct bucket_owner){0}));

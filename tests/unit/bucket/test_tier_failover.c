@@ -15,7 +15,7 @@ static bool check_lease(void *user)
 static void set_owner(struct bucket_owner owner)
 {
     char text[OWNER_BYTES + 1];
-    owner_encode(&owner, text);
+    owner_encode(&owner, owner_decode_series(sim.owner), text);
     memcpy(sim.owner, text, OWNER_BYTES);
 }
 
