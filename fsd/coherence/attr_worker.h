@@ -40,8 +40,9 @@ struct attr_worker {
 /* Borrows the strings. There is no close function, because the thread may outlive the mount. */
 void attr_worker_init(struct attr_worker *worker, const char *mountpoint, const char *device_number);
 
-/* Runs the repair in the calling thread. Returns a negative errno if the inode cannot be opened or locked. Contents are
- * dropped even then if no other part is stale; otherwise the drop would make the kernel discard the program's reply. */
+/* Runs the repair in the calling thread. Returns a negative errno if the inode cannot be opened, written back or
+ * locked. Contents are dropped even then if no other part is stale; otherwise the drop would make the kernel discard
+ * the program's reply. */
 int attr_worker_run(struct attr_worker *worker);
 
 /* Reads the kernel's attributes without blocking. Returns false unless the worker has the inode open. */

@@ -40,8 +40,8 @@ static bool is_hash(const struct dentry *name)
         if (text[i] != '-') /* as in a UUID */
             digits = isxdigit(text[i]) ? digits + 1 : 0;
 
-        /* Decimal digits alone may number a log's segments. They count only for a directory without a leading zero,
-         * because Nx names its build results by decimal hashes. */
+        /* Decimal digits alone may number a log's segments. But Nx names its result directories by decimal hashes, so a
+         * directory's name counts if it does not start with 0. */
         bool is_counter = changes < 2 && (text[0] == '0' || !inode_is_dir(dentry_inode(name)));
         bool is_words = changes * 5 <= i; /* such as `AbstractSingletonProxyFactoryBeanTest` */
         if ((changes >= HASH_CHANGES && !is_words) || (digits >= HASH_DIGITS && !is_counter))
@@ -143,11 +143,11 @@ static bool is_item(const struct tree *tree, const struct dentry *name, const st
     if (is_bucket(name))
         return true;
 
-    /* A cache has many items, so a name with over a quarter of the bytes is none. */
+    /* A cache has many items, so a name with over a quarter of the bytes is not an item. */
     if (file_counts_subtree_bytes(tree, dentry_inode(name)) > file_counts_bytes(tree, top) / 4)
         return false; /* such as `python3.11` in an environment */
 
-    /* Packages contain versions too, so versions are too weak as evidence against a small or published directory. */
+    /* Packages contain versioned directories too, so these are items only if `top` is large and unpublished. */
     if (is_large && is_versioned_dir(name) && !(dir_policy_flags(top) & DIR_PUBLISHED))
         return true;
 
@@ -222,8 +222,8 @@ static enum dir_layout determine(const struct tree *tree, const struct inode *di
     if (!(dir_policy_flags(dir) & DIR_PUBLISHED) && bytes > cache->capacity / 4 * 3 && is_known_package)
         return LAYOUT_OVERSIZED; /* a tool's cache can have a stray `index.html` */
 
-    /* A known package may fill most of the cache at once, and so span many periods. Only time separates its
-     * additions. */
+    /* A known package may fill most of the cache at once, and so span many periods. So the start of a period does not
+     * count as a new addition. */
     if (is_known_package)
         return bytes > cache->capacity / 2 && keeps_growing(tree, dir, NULL) ? LAYOUT_GROWING : LAYOUT_PACKAGE;
 

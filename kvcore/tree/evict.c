@@ -205,8 +205,8 @@ static bool is_member_allowed(const struct evict_search *search, const struct in
 }
 
 /* Returns CHECK_READY if the victim can be evicted now, and CHECK_BLOCKED if it or a member is exempt at this stage.
- * Returns CHECK_PROBED if a client had it or a member cached: those leases are now recalled, and the caller must give
- * the client time to report a read. */
+ * Returns CHECK_PROBED if a probe has found it or a member in a client's cache: those leases are now recalled, and the
+ * caller must give the client time to report a read. */
 enum victim_check evict_check_victim(const struct evict_search *search, struct inode *victim)
 {
     struct evict_owner *owner = search->owner;
@@ -321,7 +321,8 @@ static bool visit_candidate(const struct evict_search *search, struct inode *ino
     if (is_due(search, inode)) {
         enum victim_check check = evict_check_victim(search, inode);
         if (check == CHECK_BLOCKED) {
-            /* A locked unit is in use, so its age starts again. With spares_idle, a blocked one may just be idle. */
+            /* A locked unit is in use, so its age starts again. With spares_idle, an idle unit can be blocked too, and
+             * must keep its age. */
             if (evict->policy == EVICT_LRU && !search->owner->spares_idle)
                 lrulfu_cap_idleness(&evict->lrulfu, inode, 0);
             return false;

@@ -218,7 +218,7 @@ static bool await_all(const struct formation *formation, struct formation_step *
                             formation->names[i], formation->reports[i].error);
 }
 
-/* Decides the step of an empty node that has found no shard to join, and returns true. A new store is formed only if
+/* Decides the step of an empty node that has found no shard to join. A new store is formed only if
  * all members are reachable and empty, and have the same list. */
 static bool create_shard(const struct formation *formation, uint32_t self, struct formation_step *step)
 {
@@ -289,7 +289,7 @@ static bool join_sentinels(const struct formation *formation, struct formation_s
     return decide(step, FORMATION_ENROLL, "adding this node's sentinel to the group");
 }
 
-/* Decides the step of a node that is in a shard, but in no cluster yet, and returns true. The slots are assigned only
+/* Decides the step of a node that is in a shard, but in no cluster yet. The slots are assigned only
  * once all members have joined and all sentinels vote. */
 static bool create_cluster(const struct formation *formation, uint32_t self, struct formation_step *step)
 {
@@ -361,7 +361,7 @@ static bool is_outside_voters(const struct formation *formation)
     return formation->voters.count && !sentinel_list_contains(&formation->voters, formation->own.sentinel);
 }
 
-/* Decides the step of a node that is in a cluster, and returns true. The node starts or enrolls its sentinel if the
+/* Decides the step of a node that is in a cluster. The node starts or enrolls its sentinel if the
  * group needs that. */
 static bool restore_sentinel(const struct formation *formation, uint32_t self, struct formation_step *step)
 {

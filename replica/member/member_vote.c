@@ -34,7 +34,7 @@ bool vote_grant(struct member *member, uint64_t epoch, uint64_t candidate)
     if (epoch == shard->promised)
         return epoch == vote->epoch && candidate == vote->candidate && !member->unsaved;
 
-    /* The gap applies to the last promise too. An epoch that is more than 2^32 ahead is corrupt, and a vote for it
+    /* The gap applies to the last promise too. An epoch that is 2^32 or more ahead is corrupt, and a vote for it
      * would be permanent. */
     if (epoch < shard->promised + ELECTION_GAP_EPOCHS || epoch - shard->promised > UINT32_MAX)
         return false;

@@ -62,7 +62,8 @@ bool quorum_has_all_writes(const struct membership *membership, uint32_t set)
            !(membership->next_quorum.size && can_commit(~set, membership->next_quorum));
 }
 
-/* The two steps are those of Raft's joint consensus: first both quorums apply, and then only the new one. */
+/* The two steps are those of Raft's joint consensus: first both quorums apply, and then only the new one. One step
+ * suffices if the primary alone is a quorum. */
 bool quorum_advance(struct membership *membership, struct quorum wanted, uint32_t saved, uint32_t departed)
 {
     const struct quorum old = membership->quorum, next = membership->next_quorum;
@@ -83,7 +84,8 @@ bool quorum_advance(struct membership *membership, struct quorum wanted, uint32_
     if (!contains(in_sync, wanted) || !contains(in_sync | departed, old))
         return false;
 
-    /* The new size must also hold for earlier writes. */
+    /* The new size must also hold for earlier writes, which only the in-sync voters are known to have. With the same
+     * voters, the old size holds already, so a member that falls out of sync does not lower it. */
     uint32_t copies = size_of(in_sync & wanted.voters);
     wanted.size = lower(wanted.size, wanted.voters == old.voters && old.size > copies ? old.size : copies);
     if (wanted.voters == old.voters && wanted.size == old.size)

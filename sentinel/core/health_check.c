@@ -364,8 +364,8 @@ static void check_memory(struct health_report *report, const struct monitor_node
                     replica->address, progress_size(max).text, progress_size(primary->max_bytes).text, remedy);
 }
 
-/* Reports the replica's first problem, and returns whether it could safely take over. One that cannot reach the
- * register does not count: it can be elected, but could not continue after another member fails. */
+/* Reports the replica's first problem, and returns whether it could safely take over. That also needs a priority above
+ * 0, and access to the register, without which it could not continue after another member fails. */
 static bool check_replica(struct health_report *report, const struct monitor *monitor, uint32_t i,
                           const struct monitor_node *primary, int64_t now_ms)
 {

@@ -202,8 +202,8 @@ static void describe_replaced(const struct monitor *monitor, const char *address
 }
 
 /* Appends the first reason that keeps the shard from having a primary or from failing over, if there is one. Returns
- * whose replies are missing, so that health_check.c can attribute the reason to an unreachable daemon. Returns
- * BLOCKER_OTHER for any other reason, and if there is none. */
+ * the kind of daemon whose replies are missing, so that health_check.c can attribute the reason to that daemon.
+ * Returns BLOCKER_OTHER for any other reason, and if there is none. */
 static enum monitor_blocker build_blocked_reason(const struct monitor *monitor, uint32_t votes, int64_t now_ms,
                                                  struct errmsg *reason)
 {

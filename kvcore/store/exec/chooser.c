@@ -183,7 +183,7 @@ static enum evict_priority priority_of(struct evict_owner *owner, const struct i
         bsearch(&inode->id, request_ids->data, request_ids->len / sizeof inode->id, sizeof inode->id, compare_ids))
         return record_blocked(chooser, inode, EVICT_NOT_NOW);
 
-    /* An inode in a frozen slot or in a cross-shard rename must stay until the other shard has it. */
+    /* An inode must stay while its slot is not open here, or while a cross-shard rename involves it. */
     if (!store_may_remove(store, inode))
         return EVICT_NOT_NOW;
 

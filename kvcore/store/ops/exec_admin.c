@@ -125,8 +125,8 @@ static void add_limit(const struct tree *tree, const struct dir_limit *limit, st
     fields_label_end(fields);
 }
 
-/* Adds the limits at or below `prefix` to `info`: the fields of the first SHOWN_MAX, and their total count. Omits the
- * directories that have been removed, and the copies that a slot migration has made or left. */
+/* Adds the limits at or below `prefix` to the reply of `info`: the fields of the first SHOWN_MAX, and their total
+ * count. Omits the directories that have been removed, and the copies that a slot migration has made or left. */
 static void add_limits(const struct store *store, struct bytes prefix, struct kv_fields *fields)
 {
     enum { SHOWN_MAX = 250 };

@@ -329,8 +329,9 @@ int exec_SETXATTR(struct exec *exec)
     if (is_protected_limit(request))
         return exec_reject_limit_change(exec);
 
-    /* A transient directory is removed when it is empty, and would lose the xattr, so it becomes permanent. */
     rc = admit_xattr(exec, inode, exists ? request->name.len + old.len : 0, request->name.len + value.len);
+
+    /* A transient directory is removed when it is empty, and would lose the xattr, so it becomes permanent. */
     if (rc == 0)
         rc = exec_make_permanent(exec, inode);
     if (rc < 0)

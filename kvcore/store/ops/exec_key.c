@@ -14,7 +14,7 @@
 
 /* Finds the file for a write of the request's value at `offset`, which may be AT_END, and admits the write. Creates an
  * empty file with its parents if there is none. Returns 0 and sets *ret_inode; the caller then writes the value.
- * Returns -EISDIR for a directory, and -EINVAL for any other inode that is no regular file. */
+ * Returns -EISDIR for a directory, and -EINVAL for any other inode that is not a regular file. */
 static int file_to_write(struct exec *exec, uint64_t offset, struct inode **ret_inode)
 {
     struct lookup_result lookup;

@@ -93,8 +93,8 @@ static int copy_value(struct buf *text, const struct inode *inode)
     return rc;
 }
 
-/* Replies with the value of each key, in order, or nil if the key is no regular file. Fails with -EFBIG if the values
- * do not fit in one message. Copies all values into one buffer, because each may consist of many pieces. */
+/* Replies with the value of each key, in order, or nil if the key does not lead to a regular file. Fails with -EFBIG
+ * if the values do not fit in one message. Copies all values into one buffer, because each may have many pieces. */
 int exec_MGET(struct exec *exec)
 {
     const struct kv_request *request = exec->request;

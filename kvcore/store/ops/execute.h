@@ -4,8 +4,9 @@
 
 #include "kvcore/store/exec/store.h"
 
-/* Executes one request and fills the reply, which need not be initialized. The reply has any error, and is valid until
- * the next call. The result tells the caller what the reply must wait for, or that the request must run again. */
+/* Executes one request and fills the reply, which need not be initialized. A failure is reported in the reply, which is
+ * valid until the next call. The result tells the caller what the reply must wait for, or that the request must run
+ * again. */
 struct store_outcome store_execute(struct store *store, struct session *session, const struct kv_request *request,
                                    struct kv_reply *reply);
 

@@ -130,7 +130,7 @@ static int check_target(struct exec *exec, const struct migrate_request *msg, ui
                 (msg->is_tree && is_losing_entry(exec, old))))
         return resolve_conflict(msg, reply);
 
-    if (!lookup->dir) /* the root, or a reference by id, is no name */
+    if (!lookup->dir) /* the root, or a reference by id, has no name to replace */
         return -EINVAL;
     rc = lookup->inode ? check_replaced(exec, msg, lookup->inode) : exec_check_parent(lookup);
     if (rc == 0)

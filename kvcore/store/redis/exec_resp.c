@@ -365,8 +365,9 @@ __attribute__((noinline)) static int run_transaction(struct redis_call *call, st
     if (rc < 0 || (rc = call->exec->tree->cold.read_error) < 0)
         return rc;
 
-    /* `name` has the tokens of WATCH. */
     exec_record_read_all(call->exec);
+
+    /* `name` has the tokens of WATCH. */
     if (request->name.len && !redis_watch_holds(call, request->name, request->inodes)) {
         resp_write_null_array(&call->out);
         return 0;

@@ -230,7 +230,7 @@ static void push_format_argument(lua_State *lua, int index, char letter)
         return;
     }
 
-    /* All other directives take a number. Only those for integers need a further conversion. */
+    /* Every directive except %s, %p and %q takes a number. Only those for integers need a further conversion. */
     if (!strchr("spq", letter))
         luaL_argexpected(lua, lua51_coerce_to_number(lua, index), index, "number");
     if (!strchr("cdiouxX", letter) || lua_isinteger(lua, index)) {

@@ -451,7 +451,10 @@ struct hello_result {
     bool is_resumable, is_resumed, is_expired, has_leases;
 };
 
-/* docs/dev/operations.md describes each field. Many only announce a feature that earlier releases lack. */
+/* Replies to `hello`. The connection uses `session` from now on. outcome->session is set only if this request has
+ * started or resumed that session. While the store is loading, it is NULL even with result.is_resumable.
+ *
+ * docs/dev/operations.md describes each field. Many only announce a feature that earlier releases lack. */
 static int reply_to_hello(struct exec *exec, const struct session *session, struct hello_result result)
 {
     const struct kv_request *request = exec->request;

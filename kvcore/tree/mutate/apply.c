@@ -481,7 +481,7 @@ static int apply_xattr(struct tree *tree, struct effect *effect)
     return 0;
 }
 
-/* Sets the inode's expiry time, or clears it if that is INT64_MAX. The version changes, but the ctime does not. */
+/* Sets the inode's expiry time, or clears it if that is INT64_MAX. Keeps the ctime, but normally sets the version. */
 static int apply_expire(struct tree *tree, struct effect *effect)
 {
     struct inode *inode = find_inode(tree, effect);
