@@ -491,6 +491,15 @@ find_primary() { primary=$(on-x kv cluster status --json | jq -r '.shards[0].pri
     [ ! -e a/kvfs/password ]
 }
 
+# own_bucket STORE: gives host a a data directory, and the store's directory the `owner` that its node writes.
+own_bucket() {
+    start_server --dir "$T/data" --maxmemory 16mb --maxmemory-policy allkeys-lru --bucket "$T/bucket" --max-size 32mb
+    wait_until exits 0 state:ok kv info bucket
+    stop_server
+    on-a install -D "$T/data/node.conf" /var/lib/kvfs/node.conf
+    on-a install -D "$T"/bucket/kvfs-*/owner "$1/owner"
+}
+
 @test "a server checks the disk of its bucket, and a reset deletes only the objects" {
     local drop_in=a/systemd/system/kvcored.service.d/kv-setup-bucket.conf store=/run/disk/cache/kvfs-0123456789abcdef
     local install=(a a.server setup server --no-start)
@@ -515,8 +524,9 @@ find_primary() { primary=$(on-x kv cluster status --json | jq -r '.shards[0].pri
     installs 0 'created /run/disk/cache' "${install[@]}"
     grep -x 'max-size = "100mb"' a/kvfs/kvcored.conf
     grep -x RequiresMountsFor=/run/disk/cache $drop_in
-    on-a sh -ec "mkdir -p /var/lib/kvfs $store/0a; touch /var/lib/kvfs/node.conf"
-    on-a touch $store/0a/0123456789abcd0a $store/0a/mine $store/owner $store/probe-0123456789abcdef
+    on-a mkdir -p $store/0a
+    own_bucket $store
+    on-a touch $store/0a/0123456789abcd0a $store/0a/mine $store/probe-0123456789abcdef
     installs 0 'kept .*kv-setup-bucket.conf' "${install[@]}"
 
     on-a kv setup reset
@@ -528,17 +538,18 @@ find_primary() { primary=$(on-x kv cluster status --json | jq -r '.shards[0].pri
     is 0a on-a ls $store
 }
 
-@test "a reset keeps a bucket that has the objects of two stores" {
-    local object=/run/disk/cache/kvfs-0123456789abcdef/0a/0123456789abcd0a
+@test "a reset keeps a bucket that has another node's store" {
+    local store=/run/disk/cache/kvfs-0123456789abcdef
     kv setup init --cache 16mb --bucket /run/disk/cache --max-size 100mb a
     start_host a
     on-a sh -ec 'chmod 755 /run; mkdir /run/disk; mount -t tmpfs -o size=200m,mode=755 none /run/disk'
     installs 0 'created /run/disk/cache' a a.server setup server --no-start
-    on-a sh -ec 'mkdir -p /var/lib/kvfs /run/disk/cache/kvfs-fedcba9876543210; touch /var/lib/kvfs/node.conf'
-    on-a install -D /dev/null $object
+    own_bucket $store
+    on-a sed -i 's/^[0-9a-f]*/0123456789abcdef/' $store/owner
+    on-a install -D /dev/null $store/0a/0123456789abcd0a
 
     exits 0 'kept the bucket' on-a kv setup reset --delete-data
-    on-a test -e $object
+    on-a test -e $store/0a/0123456789abcd0a
 }
 
 @test "a shared bucket needs its owner, and stays after a reset" {

@@ -11,6 +11,8 @@
  */
 #include "kvcore/cli/setup/setup_internal.h"
 
+#include "kvcore/bucket/owner.h"
+#include "kvcore/persist/aof/nodeconf.h"
 #include "kvcore/text/progress.h"
 #include "kvcore/text/size.h"
 #include "kvcore/topology/saved_state.h"
@@ -300,17 +302,45 @@ static int remove_objects(int parent_fd, const char *name, const char *const *pa
     return rc;
 }
 
-static bool has_several_stores(const char *dir)
+/* Returns 0 if the data directory has no valid node.conf. */
+static uint64_t read_node_id(const char *data_dir)
+{
+    struct disk *disk = NULL;
+    struct nodeconf conf;
+    struct errmsg errmsg;
+    bool is_loaded = disk_system(data_dir, &disk) == 0 && nodeconf_load(disk, &conf, &errmsg) == 0;
+    disk_free(disk);
+    return is_loaded ? conf.node_id : 0;
+}
+
+/* Returns 0 if the file is missing or invalid. The service has had write access, so it may be a link or a FIFO. */
+static uint64_t read_owner_id(int dir_fd, const char *path)
+{
+    char text[OWNER_BYTES];
+    int fd = openat(dir_fd, path, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
+    if (fd < 0)
+        return 0;
+
+    bool is_whole = read(fd, text, sizeof text) == sizeof text;
+    close(fd);
+    return is_whole ? owner_decode(text).node : 0;
+}
+
+/* Returns whether the bucket has a store whose `owner` does not name this server. */
+static bool has_other_store(struct setup *setup, const char *dir, const char *data_dir)
 {
     DIR *stream = opendir(dir);
     if (!stream)
         return false;
 
-    unsigned count = 0;
-    for (const struct dirent *entry; (entry = readdir(stream));)
-        count += matches(STORE_NAME, entry->d_name);
+    uint64_t node_id = read_node_id(data_dir);
+    bool is_found = false;
+    for (const struct dirent *entry; !is_found && (entry = readdir(stream));) {
+        const char *path = setup_format(setup, "%s/" OWNER_NAME, entry->d_name);
+        is_found = matches(STORE_NAME, entry->d_name) && (!node_id || read_owner_id(dirfd(stream), path) != node_id);
+    }
     closedir(stream);
-    return count > 1;
+    return is_found;
 }
 
 int setup_delete_bucket(struct setup *setup, const char *config, const char *data_dir, bool has_old_data)
@@ -325,11 +355,11 @@ int setup_delete_bucket(struct setup *setup, const char *config, const char *dat
         return 0;
 
     /* Only a directory that kv setup has checked, or that the service has created, has no other store's objects. The
-     * check of a moved bucket accepts any number of stores, because it cannot tell which is this one. */
+     * check of a moved bucket accepts any store, so its `owner` must name this server too. */
     const char *dir = path[0] == '/' ? resolve(setup, path) : path, *drop_in = setup_read_text(setup, DROP_IN_FILE);
     bool is_checked = drop_in && strstr(drop_in, setup_format(setup, "\nRequiresMountsFor=%s\n", dir));
     bool is_inner = is_within(dir, data_dir) && strcmp(dir, data_dir) != 0;
-    if (!is_inner && (!is_checked || has_old_data || has_several_stores(dir))) {
+    if (!is_inner && (!is_checked || has_old_data || has_other_store(setup, dir, data_dir))) {
         setup_report(setup, "kept the bucket %s, which other members or stores may use; delete it once none does",
                      path);
         return 0;
