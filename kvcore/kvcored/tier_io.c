@@ -89,12 +89,20 @@ static bool allow_extents(struct tier_host *host, struct bucket_error *ret_error
 
     struct errmsg errmsg;
     int rc = has_objects(io) ? 0 : replication_check_first_upload(io->replication, required_hash, &errmsg);
+    const char *action = "start to use";
+
+    /* Uploads without deletions would exceed max-size without limit. */
+    if (rc == 0) {
+        rc = replication_check_deletions(io->replication, &errmsg);
+        action = "write to";
+    }
     if (rc == 0)
         return reservations_allow_extents(&io->engine->reservations) == 0;
 
-    /* The replicas find a new owner within CHECK_RETRY_MS, so writers should wait for that instead of evicting. */
+    /* The replicas find a new owner within CHECK_RETRY_MS, and a hung one normally leaves the in-sync set. Writers
+     * should wait for that instead of evicting. */
     if (rc != -EAGAIN || store_tier_is_stalled(store_of(io))) {
-        *ret_error = (struct bucket_error){.code = rc, .action = "start to use"};
+        *ret_error = (struct bucket_error){.code = rc, .action = action};
         errmsg_copy(&errmsg, ret_error->detail, sizeof ret_error->detail);
     }
     return false;

@@ -1,5 +1,5 @@
-/* Decides whether a primary may move its first file to the bucket. From then on, a failover to a member that cannot
- * load or fetch such files would make them unreadable. */
+/* Decides whether the other members allow a primary to move files to the bucket. After the first one, a failover to a
+ * member that cannot load or fetch such files would make them unreadable. */
 #include "kvcore/base/error.h"
 #include "replica/host/replication_internal.h"
 
@@ -42,4 +42,16 @@ int replication_check_first_upload(const struct replication *replication, uint64
     for (uint32_t i = 0; rc == 0 && i < config->count; i++)
         rc = check_member(replication, config->members[i].node, bucket_hash, errmsg);
     return rc;
+}
+
+int replication_check_deletions(const struct replication *replication, struct errmsg *errmsg)
+{
+    for (const struct replica_link *link = replication->senders.first; link; link = link->next) {
+        const struct shard_member *member = shard_config_find(&replication->member.shard.config, link->replica.node);
+        if (link->conn && member && member->in_sync && link->ack.disk_health == DISK_HUNG)
+            return errmsg_set(errmsg, -EAGAIN,
+                              "the disk of the member %s hangs, so no object can be deleted; repair it",
+                              link->replica.address);
+    }
+    return 0;
 }

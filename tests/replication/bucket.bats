@@ -198,9 +198,8 @@ has_findings() {
 # A power failure could otherwise elect that replica, which would still refer to the object.
 @test "an object is deleted only after each in-sync replica has synced its release" {
     is_long
-    local objects index
+    local objects count=0
     make_slow_disk
-    tolerate_stalls 60s
     start_node a "${CACHE[@]}" "${BUCKET[@]}"
     KV_STORE=kv://$(address_of a)
     export KV_STORE
@@ -210,16 +209,15 @@ has_findings() {
     with_disk b start_node b "${CACHE[@]}" "${BUCKET[@]}" --replica-of "$(address_of a)"
     wait_until in_sync a b
 
-    # The primary's next sync follows a second later, and so after several runs of its tier.
-    has_synced() { [ "$(kv info persistence | sed -n 's/^.*synced_index://p')" -ge "$index" ]; }
+    # The minimum keeps b in the in-sync set. Uploads stop too, or the bucket would grow without limit.
+    kv config set min-in-sync 2
     set_disk b 'hang .aof'
-    for command in 'rm big' 'set small 1'; do
-        kv $command
-        index=$(kv info replication | sed -n 's/^\(replication\.\)\?index://p')
-        wait_until has_synced
-    done
-    in_sync a b
-    [ "$(bucket_objects)" = "$objects" ]
+    kv rm big
+    wait_until sync_hangs b
+    is_refused() { kv set "new$((++count))" <big && kv info bucket | grep "error:.*$(address_of b) hangs"; }
+    wait_until is_refused
+    ls $objects
+    kv rm $(kv ls)
 
     set_disk b 0
     wait_until has_no_objects

@@ -1,4 +1,4 @@
-/* Tests when a primary may move its first file to the bucket. Its shard has the members 1 to 3, of which it is 1. */
+/* Tests when a primary may move files to the bucket. Its shard has the members 1 to 3, of which it is 1. */
 #include "kvcore/topology/slot_map.h"
 #include "replica/host/replication.h"
 
@@ -97,6 +97,24 @@ static void a_single_server_may_upload_unless_its_cluster_has_other_shards(void 
     expect_error(-ENOTSUP, "several shards");
 }
 
+static void only_the_hung_disk_of_an_in_sync_member_prevents_deletions(void **state)
+{
+    (void)state;
+    struct shard_config *config = &replication.member.shard.config;
+    *config = replication.member.file.membership.config;
+    config->members[1].in_sync = true;
+    config->members[2].in_sync = false;
+    third.ack.disk_health = sub_replica.ack.disk_health = DISK_HUNG;
+    assert_int_equal(replication_check_deletions(&replication, &errmsg), 0);
+
+    second.ack.disk_health = DISK_HUNG;
+    assert_int_equal(replication_check_deletions(&replication, &errmsg), -EAGAIN);
+    assert_non_null(strstr(errmsg.text, "b:1 hangs"));
+
+    second.conn = NULL;
+    assert_int_equal(replication_check_deletions(&replication, &errmsg), 0);
+}
+
 #define SHARD_TEST(name) cmocka_unit_test_setup(name, open_shard)
 
 int main(void)
@@ -106,6 +124,7 @@ int main(void)
         SHARD_TEST(a_disconnected_member_is_awaited_until_it_has_left),
         SHARD_TEST(a_connected_replica_of_an_earlier_release_prevents_uploads),
         SHARD_TEST(a_single_server_may_upload_unless_its_cluster_has_other_shards),
+        SHARD_TEST(only_the_hung_disk_of_an_in_sync_member_prevents_deletions),
     };
     return cmocka_run_group_tests_name("replication_bucket", tests, NULL, NULL);
 }
