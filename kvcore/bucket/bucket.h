@@ -39,7 +39,7 @@ struct bucket;
 
 struct bucket_ops {
     /* Prepares the store's part of the bucket for its first object, unless that has been done. Returns a hash that
-     * differs between places, and is equal for all nodes that use one place. May be NULL. */
+     * differs between locations, and is equal for all nodes that use one location. May be NULL. */
     int (*create)(struct bucket *bucket, uint64_t *ret_hash);
     /* Stores an object durably. Returns -ENOSPC if that would leave less than `log_bytes` for the node's log. */
     int (*put)(struct bucket *bucket, const char *name, struct bytes data, uint64_t log_bytes, struct errmsg *errmsg);
@@ -65,6 +65,7 @@ struct bucket {
     const struct bucket_ops *ops;
     const char *location; /* of the store's objects, for messages */
     struct bucket_limits limits;
+    bool can_be_unmounted; /* `location` may lead to other contents at any time */
 };
 
 /* Returns a bucket in the directory `path`, or NULL if out of memory. Does no I/O. `data_dir` has the node's log. */

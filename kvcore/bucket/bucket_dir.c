@@ -181,7 +181,12 @@ static int put_in_partition(struct bucket_dir *dir, int store_fd, const char *na
 
 static int put_at_top(int store_fd, const char *name, struct bytes data)
 {
+    bool is_new = faccessat(store_fd, name, F_OK, 0) < 0 && errno == ENOENT;
     int rc = write_file(store_fd, name, data, true);
+
+    /* An empty `owner` would read as the operator's sign that the objects are lost. */
+    if (rc < 0 && is_new)
+        unlinkat(store_fd, name, 0);
     return rc < 0 ? rc : result(fsync(store_fd));
 }
 
@@ -279,6 +284,7 @@ struct bucket *bucket_dir_new(const char *path, uint64_t store_id, const char *d
     snprintf(dir->path, sizeof dir->path, "%s", path);
     snprintf(dir->store_path, sizeof dir->store_path, "%s/kvfs-%016" PRIx64, dir->path, store_id);
     snprintf(dir->data_dir, sizeof dir->data_dir, "%s", data_dir);
-    dir->bucket = (struct bucket){&dir_ops, dir->store_path, dir_limits};
+    dir->bucket =
+        (struct bucket){.ops = &dir_ops, .location = dir->store_path, .limits = dir_limits, .can_be_unmounted = true};
     return &dir->bucket;
 }

@@ -47,7 +47,7 @@ struct bucket_error bucket_job_error(const struct bucket_job *job)
 
 /* --- the owner --- */
 
-/* Returns -ENODEV if this place has not received the store's objects. An emptied `owner` yields a zeroed struct. */
+/* Returns -ENODEV if this location has not received the store's objects. An emptied `owner` yields a zeroed struct. */
 static int read_owner(struct bucket_job *job, struct bucket *bucket, struct bucket_owner *ret_owner,
                       struct errmsg *errmsg)
 {
@@ -62,7 +62,7 @@ static int read_owner(struct bucket_job *job, struct bucket *bucket, struct buck
         job->series = owner_decode_series(text);
     if (job->series != owner_decode_series(text))
         return errmsg_set(errmsg, -ENODEV,
-                          "the store's objects were uploaded to another place; mount their disk, check the setting "
+                          "the store's objects were uploaded to another location; mount their disk, check the setting "
                           "bucket or, if they are lost, empty `owner`");
     return 0;
 }
@@ -75,7 +75,7 @@ static int require_owner(struct bucket_job *job, struct bucket *bucket, struct e
     return rc == 0 && !owner.node ? -ENODEV : rc;
 }
 
-/* The series depends only on the place, so a former primary's late write of a new `owner` cannot change it. */
+/* The series depends only on the location, so a former primary's late write of a new `owner` cannot change it. */
 static int create_bucket(struct bucket_job *job, struct bucket *bucket)
 {
     uint64_t hash = 0;
@@ -144,7 +144,10 @@ static int run_put(struct bucket_job *job, struct bucket *bucket, struct errmsg 
     char name[BUCKET_NAME_BYTES];
     bucket_format_name(job->id, name);
     job->checksum = XXH3_64bits(job->data.data, job->data.len);
-    return bucket->ops->put(bucket, name, buf_bytes(&job->data), job->log_bytes, errmsg);
+    int rc = bucket->ops->put(bucket, name, buf_bytes(&job->data), job->log_bytes, errmsg);
+
+    /* A disk may have been mounted or unmounted since the last check. With S3, this read would double the requests. */
+    return rc == 0 && bucket->can_be_unmounted ? require_owner(job, bucket, errmsg) : rc;
 }
 
 static int run_get(struct bucket_job *job, struct bucket *bucket, struct errmsg *errmsg)

@@ -7,9 +7,9 @@
  * The object also shows that the bucket is the right one. Without it, a missing object would mean a wrong prefix or an
  * unmounted disk as well as a loss. An operator empties it to hand the bucket to the next node that asks.
  *
- * A store may leave an `owner` in two places, for example below a mount point and on the disk that was mounted there
- * later. So a new `owner` gets a series that depends on its place, and that is part of each id (bucket.h). An `owner`
- * with another series than the store's objects is in the wrong place, and counts as missing.
+ * A store may leave an `owner` in two locations, for example below a mount point and on the disk that was mounted there
+ * later. So a new `owner` gets a series that depends on its location, and that is part of each id (bucket.h). An
+ * `owner` with another series than the store's objects counts as missing.
  */
 #ifndef KV_BUCKET_OWNER_H
 #define KV_BUCKET_OWNER_H

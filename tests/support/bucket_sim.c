@@ -44,7 +44,7 @@ static uint64_t id_of(const char *name) { return strchr(name, '/') ? strtoull(st
 
 static int sim_create(struct bucket *bucket, uint64_t *ret_hash)
 {
-    *ret_hash = sim_of(bucket)->place_hash;
+    *ret_hash = sim_of(bucket)->location_hash;
     return 0;
 }
 
@@ -194,7 +194,8 @@ void bucket_sim_init(struct bucket_sim *sim)
         .create = sim_create, .put = sim_put, .get = sim_get, .remove = sim_remove, .list = sim_list};
     const struct bucket_limits limits = {
         .file_bytes_min = 4096, .upload_bytes_max = 4 << 20, .deletions_max = 1, .read_ahead_max = 8};
-    *sim = (struct bucket_sim){.bucket = {&ops, "sim", limits}, .host = {.submit = submit, .schedule = schedule}};
+    *sim = (struct bucket_sim){.bucket = {.ops = &ops, .location = "sim", .limits = limits},
+                               .host = {.submit = submit, .schedule = schedule}};
 }
 
 void bucket_sim_attach(struct bucket_sim *sim, struct store *store, uint64_t max_bytes)

@@ -30,7 +30,7 @@ struct bucket_sim {
     bool is_scheduled;
     uint64_t starts;
 
-    uint64_t place_hash; /* see bucket_ops.create */
+    uint64_t location_hash; /* see bucket_ops.create */
     char owner[OWNER_BYTES];
     bool has_owner;
     struct buf objects;                       /* struct sim_object */

@@ -235,8 +235,10 @@ struct bucket *bucket_s3_new(const char *url, const struct s3_settings *settings
     if (!s3)
         return NULL;
 
-    *s3 = (struct bucket_s3){
-        .bucket = {&s3_ops, s3->location, s3_limits}, .settings = *settings, .address = address, .timing = *timing};
+    *s3 = (struct bucket_s3){.bucket = {.ops = &s3_ops, .location = s3->location, .limits = s3_limits},
+                             .settings = *settings,
+                             .address = address,
+                             .timing = *timing};
     snprintf(s3->location, sizeof s3->location, "s3://%s/%.*s", address.name, (int)strlen(address.prefix) - 1,
              address.prefix);
     pthread_mutex_init(&s3->mutex, NULL);

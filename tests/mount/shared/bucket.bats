@@ -239,10 +239,13 @@ for i in range(300):
     start_bucket_server
     write_files old 3
     make_cold
+    ! cmp -s "$T"/{bucket,mount-point}/kvfs-*/owner || skip 'the directories have the same series, as one pair in 4,096'
 
     mv "$T/bucket" "$T/unmounted"
     mv "$T/mount-point" "$T/bucket"
-    exits 4 'uploaded to another place' kv get old1
+    write_files new 10
+    exits 4 'uploaded to another location' kv get old1
+    bucket_field_is lost 0
     stop_server
     start_bucket_server
     wait_until bucket_field_is state failing
@@ -251,6 +254,7 @@ for i in range(300):
     mv "$T/unmounted" "$T/bucket"
     wait_until bucket_field_is state ok
     check_files old 3
+    check_files new 10
 }
 
 @test "a store whose bucket is lost evicts the cold files once an empty owner exists" {

@@ -6,9 +6,11 @@
 #include <ftw.h>
 #include <limits.h>
 #include <setjmp.h>
+#include <signal.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/resource.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -21,6 +23,7 @@ enum { STORE_ID = 0xabc, ID = 0x401 };
 
 static char top[64];
 static struct bucket *bucket;
+static unsigned series; /* of the last bucket that was created */
 
 static int setup(void **state)
 {
@@ -160,11 +163,10 @@ static void an_upload_leaves_space_for_a_log_on_the_same_disk(void **state)
 static struct bucket_job *new_put(uint64_t id)
 {
     struct bucket_job *job = bucket_job_new(BUCKET_PUT, id, 5);
+    job->series = series;
     memcpy(job->data.data, "hello", 5);
     return job;
 }
-
-static unsigned series; /* of the last bucket that was created */
 
 /* Runs a job without data, and returns its result. */
 static int run(struct bucket_job job)
@@ -215,6 +217,28 @@ static void the_hash_changes_only_with_the_directory(void **state)
     assert_int_equal(rename(STORE_DIR, STORE_DIR ".moved"), 0);
     assert_int_equal(bucket->ops->create(bucket, &other), 0);
     assert_int_not_equal(other, first);
+}
+
+static void a_failed_write_leaves_no_empty_owner(void **state)
+{
+    (void)state;
+    struct rlimit old;
+    assert_true(signal(SIGXFSZ, SIG_IGN) != SIG_ERR && getrlimit(RLIMIT_FSIZE, &old) == 0);
+    assert_int_equal(setrlimit(RLIMIT_FSIZE, &(struct rlimit){0, old.rlim_max}), 0);
+    int rc = create(single);
+    assert_int_equal(setrlimit(RLIMIT_FSIZE, &old), 0);
+
+    assert_int_equal(rc, -EFBIG);
+    assert_int_equal(check(single, BUCKET_CLAIM_OWN), -ENODEV);
+}
+
+static void an_upload_fails_below_an_owner_of_another_series(void **state)
+{
+    (void)state;
+    assert_int_equal(create(single), 0);
+    assert_int_equal(run((struct bucket_job){.verb = BUCKET_PUT, .id = ID}), 0);
+    series ^= 1;
+    assert_int_equal(run((struct bucket_job){.verb = BUCKET_PUT, .id = ID + 1}), -ENODEV);
 }
 
 static void a_copy_deletes_nothing_until_it_is_given_the_bucket(void **state)
@@ -274,7 +298,6 @@ static void a_job_verifies_checksums(void **state)
     (void)state;
     assert_int_equal(create(single), 0);
     struct bucket_job *job = new_put(ID);
-    job->series = series;
     bucket_job_run(job, bucket);
     assert_int_equal(job->rc, 0);
 
@@ -323,6 +346,7 @@ static void fetches_that_hang_stop_neither_uploads_nor_the_shutdown(void **state
     uv_loop_t loop;
     uv_async_t async;
     struct bucket_threads *threads;
+    assert_int_equal(create(single), 0);
     assert_true(mkdir(STORE_DIR "/01", 0700) == 0 && mkfifo(OBJECT, 0600) == 0);
     assert_true(uv_loop_init(&loop) == 0 && uv_async_init(&loop, &async, on_done) == 0);
     assert_int_equal(bucket_threads_new(bucket, &async, &threads), 0);
@@ -364,6 +388,8 @@ int main(void)
         DIR_TEST(an_upload_leaves_space_for_a_log_on_the_same_disk),
         DIR_TEST(a_check_creates_the_bucket_only_if_it_may_and_leaves_no_probe),
         DIR_TEST(the_hash_changes_only_with_the_directory),
+        DIR_TEST(a_failed_write_leaves_no_empty_owner),
+        DIR_TEST(an_upload_fails_below_an_owner_of_another_series),
         DIR_TEST(a_copy_deletes_nothing_until_it_is_given_the_bucket),
         DIR_TEST(the_bucket_passes_to_each_later_primary_of_the_shard),
         DIR_TEST(an_object_is_lost_only_in_a_bucket_with_an_owner),

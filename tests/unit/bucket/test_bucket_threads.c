@@ -37,7 +37,7 @@ static void a_fetch_does_not_wait_for_the_read_ahead_of_another_file(void **stat
 {
     (void)state;
     static const struct bucket_ops ops = {.get = hanging_get, .free = on_free};
-    static struct bucket bucket = {&ops, "hanging", {.read_ahead_max = READ_AHEAD}};
+    static struct bucket bucket = {.ops = &ops, .location = "hanging", .limits = {.read_ahead_max = READ_AHEAD}};
     sem_init(&started, 0, 0);
     sem_init(&released, 0, 0);
     sem_init(&freed, 0, 0);

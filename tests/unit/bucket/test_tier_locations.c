@@ -1,19 +1,19 @@
-/* Tests a tier whose bucket's path leads to another place for a while, as when a disk is mounted or unmounted. */
+/* Tests a tier whose bucket's path leads to another location for a while, as when a disk is mounted or unmounted. */
 #include "kvcore/bucket/tier_internal.h"
 #include "tests/support/tier_files.h"
 
 enum { FILES = 30, LISTING_MS = 10 * TIER_RETRY_MS };
 
-struct place {
+struct location {
     char owner[OWNER_BYTES];
     bool has_owner;
     struct buf objects;
 };
 
 /* Exchanges the bucket's contents with those of *other, as mounting or unmounting a disk does. */
-static void swap_place(struct place *other)
+static void swap_location(struct location *other)
 {
-    struct place current = {.has_owner = sim.has_owner, .objects = sim.objects};
+    struct location current = {.has_owner = sim.has_owner, .objects = sim.objects};
     memcpy(current.owner, sim.owner, OWNER_BYTES);
 
     memcpy(sim.owner, other->owner, OWNER_BYTES);
@@ -23,12 +23,12 @@ static void swap_place(struct place *other)
 }
 
 /* Mounts an empty disk on the bucket of the empty store, and moves files there. Returns what the disk hides. */
-static struct place fill_disk_over_owner(bool restarts)
+static struct location fill_disk_over_owner(bool restarts)
 {
-    struct place hidden = {0};
-    swap_place(&hidden);
+    struct location hidden = {0};
+    swap_location(&hidden);
     assert_true(hidden.has_owner);
-    sim.place_hash = UINT64_MAX;
+    sim.location_hash = UINT64_MAX;
     if (restarts)
         restart_tier();
     pass_ms(CHECK_PERIOD_MS + 2 * CHECK_RETRY_MS);
@@ -39,9 +39,9 @@ static struct place fill_disk_over_owner(bool restarts)
     return hidden;
 }
 
-static void expect_unmount_to_lose_nothing(struct place *hidden, bool restarts)
+static void expect_unmount_to_lose_nothing(struct location *hidden, bool restarts)
 {
-    swap_place(hidden);
+    swap_location(hidden);
     if (restarts)
         restart_tier();
     assert_int_equal(CALL(GET, key("d/0")), -EIO);
@@ -50,7 +50,7 @@ static void expect_unmount_to_lose_nothing(struct place *hidden, bool restarts)
     assert_int_equal(tier_error(sim.tier).code, -ENODEV);
     assert_int_equal(metric("bucket.lost"), 0);
 
-    swap_place(hidden);
+    swap_location(hidden);
     pass_ms(LISTING_MS);
     for (unsigned i = 0; i < FILES; i++) {
         MUST(GET, key("d/%u", i));
@@ -61,22 +61,22 @@ static void expect_unmount_to_lose_nothing(struct place *hidden, bool restarts)
 static void an_owner_below_a_mount_point_is_not_the_bucket(void **state)
 {
     (void)state;
-    struct place hidden = fill_disk_over_owner(false);
+    struct location hidden = fill_disk_over_owner(false);
     expect_unmount_to_lose_nothing(&hidden, false);
 }
 
 static void an_owner_below_a_mount_point_is_not_the_bucket_after_restarts(void **state)
 {
     (void)state;
-    struct place hidden = fill_disk_over_owner(true);
+    struct location hidden = fill_disk_over_owner(true);
     expect_unmount_to_lose_nothing(&hidden, true);
 }
 
-static void an_emptied_owner_makes_another_place_the_bucket(void **state)
+static void an_emptied_owner_makes_another_location_the_bucket(void **state)
 {
     (void)state;
-    struct place other = fill_disk_over_owner(false);
-    swap_place(&other);
+    struct location other = fill_disk_over_owner(false);
+    swap_location(&other);
     memset(sim.owner, 0, OWNER_BYTES);
     pass_ms(CHECK_PERIOD_MS);
     advance_ms(TIER_LISTING_PERIOD_MS);
@@ -84,7 +84,7 @@ static void an_emptied_owner_makes_another_place_the_bucket(void **state)
     assert_int_equal(count_files("d", FILES), 0);
     assert_int_equal(tier_error(sim.tier).code, 0);
 
-    swap_place(&other); /* the fixture frees the objects */
+    swap_location(&other); /* the fixture frees the objects */
 }
 
 static void a_listing_of_a_bucket_without_an_owner_finds_no_loss(void **state)
@@ -94,13 +94,13 @@ static void a_listing_of_a_bucket_without_an_owner_finds_no_loss(void **state)
     push_out();
     sim.hangs[BUCKET_CHECK] = true;
 
-    struct place other = {0};
-    swap_place(&other);
+    struct location other = {0};
+    swap_location(&other);
     sim.tier->collector.listing_due_ms = 0;
     pass_ms(LISTING_MS);
     assert_int_equal(count_files("d", FILES), FILES);
 
-    swap_place(&other);
+    swap_location(&other);
 }
 
 int main(void)
@@ -108,8 +108,8 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TIER_TEST(an_owner_below_a_mount_point_is_not_the_bucket),
         TIER_TEST(an_owner_below_a_mount_point_is_not_the_bucket_after_restarts),
-        TIER_TEST(an_emptied_owner_makes_another_place_the_bucket),
+        TIER_TEST(an_emptied_owner_makes_another_location_the_bucket),
         TIER_TEST(a_listing_of_a_bucket_without_an_owner_finds_no_loss),
     };
-    return cmocka_run_group_tests_name("tier_places", tests, NULL, NULL);
+    return cmocka_run_group_tests_name("tier_locations", tests, NULL, NULL);
 }
