@@ -144,9 +144,11 @@ static int run_put(struct bucket_job *job, struct bucket *bucket, struct errmsg 
     char name[BUCKET_NAME_BYTES];
     bucket_format_name(job->id, name);
     job->checksum = XXH3_64bits(job->data.data, job->data.len);
-    int rc = bucket->ops->put(bucket, name, buf_bytes(&job->data), job->log_bytes, errmsg);
 
-    /* A disk may have been mounted or unmounted since the last check. With S3, this read would double the requests. */
+    /* A disk may be mounted or unmounted before the upload or during it. With S3, these reads would only cost. */
+    int rc = bucket->can_be_unmounted ? require_owner(job, bucket, errmsg) : 0;
+    if (rc == 0)
+        rc = bucket->ops->put(bucket, name, buf_bytes(&job->data), job->log_bytes, errmsg);
     return rc == 0 && bucket->can_be_unmounted ? require_owner(job, bucket, errmsg) : rc;
 }
 

@@ -234,6 +234,11 @@ bool tier_needs_backpressure(const struct tier *tier)
            store_memory_used(store) + store_tier_reserve_bytes(store) > store_limit(store);
 }
 
+uint64_t tier_awaited_index(const struct tier *tier)
+{
+    return tier->collector.unsynced.len ? tier->collector.unsynced_index : 0;
+}
+
 bool tier_is_empty(const struct tier *tier)
 {
     return tier_tree(tier)->cold.objects.count == 0 && tier->uploader.upload_count == 0 && collector_is_idle(tier);

@@ -76,6 +76,8 @@ void tier_run(struct tier *tier);
 
 /* Returns whether the replies to large writes should wait, so that the writers do not outrun the uploads. */
 bool tier_needs_backpressure(const struct tier *tier);
+/* Returns the index up to which the log must be synced for the next deletions, or 0 if none wait. */
+uint64_t tier_awaited_index(const struct tier *tier);
 /* Returns why the bucket is not working now. The code is 0 if it works. */
 struct bucket_error tier_error(const struct tier *tier);
 /* Returns whether the store has nothing in the bucket, and nothing on its way there or left to delete. */

@@ -93,7 +93,7 @@ static bool allow_extents(struct tier_host *host, struct bucket_error *ret_error
 
     /* Uploads without deletions would exceed max-size without limit. */
     if (rc == 0) {
-        rc = replication_check_deletions(io->replication, &errmsg);
+        rc = replication_check_deletions(io->replication, tier_awaited_index(io->tier), &errmsg);
         action = "write to";
     }
     if (rc == 0)

@@ -44,11 +44,15 @@ int replication_check_first_upload(const struct replication *replication, uint64
     return rc;
 }
 
-int replication_check_deletions(const struct replication *replication, struct errmsg *errmsg)
+int replication_check_deletions(const struct replication *replication, uint64_t index, struct errmsg *errmsg)
 {
     for (const struct replica_link *link = replication->senders.first; link; link = link->next) {
         const struct shard_member *member = shard_config_find(&replication->member.shard.config, link->replica.node);
-        if (link->conn && member && member->in_sync && link->ack.disk_health == DISK_HUNG)
+        if (!link->conn || !member || !member->in_sync)
+            continue;
+
+        /* A disk counts as hung for some seconds after its call has returned, and syncs the log meanwhile. */
+        if (link->ack.disk_health == DISK_HUNG && link->ack.synced < index)
             return errmsg_set(errmsg, -EAGAIN,
                               "the disk of the member %s hangs, so no object can be deleted; repair it",
                               link->replica.address);

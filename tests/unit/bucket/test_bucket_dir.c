@@ -239,6 +239,7 @@ static void an_upload_fails_below_an_owner_of_another_series(void **state)
     assert_int_equal(run((struct bucket_job){.verb = BUCKET_PUT, .id = ID}), 0);
     series ^= 1;
     assert_int_equal(run((struct bucket_job){.verb = BUCKET_PUT, .id = ID + 1}), -ENODEV);
+    assert_int_equal(get(ID + 1, 0), -ENOENT);
 }
 
 static void a_copy_deletes_nothing_until_it_is_given_the_bucket(void **state)

@@ -9,7 +9,7 @@
 
 #include <cmocka.h>
 
-enum { EPOCH = 5 };
+enum { EPOCH = 5, INDEX = 100 };
 
 static struct engine engine;
 static struct replication replication;
@@ -105,14 +105,18 @@ static void only_the_hung_disk_of_an_in_sync_member_prevents_deletions(void **st
     config->members[1].in_sync = true;
     config->members[2].in_sync = false;
     third.ack.disk_health = sub_replica.ack.disk_health = DISK_HUNG;
-    assert_int_equal(replication_check_deletions(&replication, &errmsg), 0);
+    assert_int_equal(replication_check_deletions(&replication, INDEX, &errmsg), 0);
 
     second.ack.disk_health = DISK_HUNG;
-    assert_int_equal(replication_check_deletions(&replication, &errmsg), -EAGAIN);
+    assert_int_equal(replication_check_deletions(&replication, INDEX, &errmsg), -EAGAIN);
     assert_non_null(strstr(errmsg.text, "b:1 hangs"));
 
+    second.ack.synced = INDEX;
+    assert_int_equal(replication_check_deletions(&replication, INDEX, &errmsg), 0);
+
+    second.ack.synced = 0;
     second.conn = NULL;
-    assert_int_equal(replication_check_deletions(&replication, &errmsg), 0);
+    assert_int_equal(replication_check_deletions(&replication, INDEX, &errmsg), 0);
 }
 
 #define SHARD_TEST(name) cmocka_unit_test_setup(name, open_shard)
