@@ -7,7 +7,7 @@ second such outage includes a kill. In the end, a new mount reads every file. Th
   - a file has wrong contents in the end, or a package is partial,
   - an outage costs more than a tenth of the objects,
   - an object is lost, or the bucket keeps one that no file refers to,
-  - the cache is not full, or exceeds max-size,
+  - the cache is not full, or exceeds max-size by more than its allowance,
   - nothing was evicted or fetched, or a program had no hit,
   - a daemon exits, or the kernel kills the server for lack of memory.
 
@@ -40,6 +40,7 @@ from harness import Harness, Mount, wait_until
 DATA_PER_CACHE_BYTE = 2  # for each program
 FILLER_BYTES = 4 * MIB
 FULL_SHARE = 0.95  # of max-size
+EXCESS_SHARE = 1 / 8  # of maxmemory, for the writes that a cache accepts before it evicts (docs/reference/memory.md)
 SURVIVING_SHARE = 0.9  # of the objects' bytes, after an outage
 EVENT_GAP_MAX_S, OUTAGE_MAX_S, DOWN_MAX_S = 60, 45, 2
 NOTICE_TIMEOUT_S = 90  # an idle server checks the bucket every 30 s, and a check times out after as long
@@ -181,15 +182,14 @@ class Trial:
                 self.print_row()
 
     def print_row(self):
-        bucket, counts = self.store.info("bucket"), self.results.copy_counts()
-        sizes = (bucket["size_bytes"], self.store.info("memory")["used_bytes"], self.store.measure_peak(),
-                 self.store.measure_disk())
+        bucket, memory, counts = self.store.info("bucket"), self.store.info("memory"), self.results.copy_counts()
+        sizes = (bucket["size_bytes"], memory["used_bytes"], self.store.measure_peak(), self.store.measure_disk())
         print_cells(f"{self.results.elapsed_s():.0f}", sum(self.results.failures.values()), self.events.total(),
                     *(hit_ratio(counts - self.counts_at_row, program) for program in self.PROGRAMS),
                     *(size // MIB for size in sizes), bucket["objects"])
         self.rows, self.counts_at_row = self.rows + 1, counts
-        if bucket["size_bytes"] > self.store.max_bytes:
-            self.results.fail("store", f"the cache has {bucket['size_bytes']} bytes, more than max-size")
+        if bucket["size_bytes"] > self.store.max_bytes + memory["max_bytes"] * EXCESS_SHARE:
+            self.results.fail("store", f"the cache has {bucket['size_bytes']} bytes, more than max-size allows")
 
     def kill(self):
         return f"kill, and a start of {self.store.restart(self.random.uniform(0, DOWN_MAX_S)):.1f} s"
