@@ -148,6 +148,29 @@ static void protected_files_that_block_the_emptying_are_logged_once(void **state
     assert_int_equal(count, 1);
 }
 
+/* Each upload frees the memory of one small file, and the small writer is always served first. */
+static void the_memory_that_uploads_free_goes_to_the_first_waiting_write(void **state)
+{
+    (void)state;
+    fill_until_a_write_waits();
+    while (!client_poll(&clients[0])) {
+        bucket_sim_step(&sim, 0);
+        bucket_sim_run_tier(&sim);
+    }
+
+    assert_false(client_start(&clients[1], REQUEST(SET, key("large"), .value = value_of(0, 4 * SIZE))));
+    for (unsigned steps = 0; clients[1].is_waiting; steps++) {
+        assert_true(steps < 40);
+        bucket_sim_step(&sim, 0);
+        bucket_sim_run_tier(&sim);
+        if (!clients[2].is_waiting || client_poll(&clients[2]))
+            client_start(&clients[2], REQUEST(SET, key("small/%u", steps), .value = value_of(0, SIZE)));
+        client_poll(&clients[1]);
+    }
+    assert_int_equal(clients[1].reply.error, 0);
+    assert_int_equal(cache.store.stats.evicted, 0);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -157,6 +180,7 @@ int main(void)
         TIER_TEST(cold_files_whose_inodes_fill_the_memory_are_evicted),
         TIER_TEST(the_walk_of_a_cold_unit_counts_as_steps_of_the_search),
         TIER_TEST(protected_files_that_block_the_emptying_are_logged_once),
+        TIER_TEST(the_memory_that_uploads_free_goes_to_the_first_waiting_write),
     };
     return cmocka_run_group_tests_name("tier_eviction", tests, NULL, NULL);
 }
