@@ -217,7 +217,7 @@ has_findings() {
     is_refused() { kv set "new$((++count))" <big && kv info bucket | grep "error:.*$(address_of b) hangs"; }
     wait_until is_refused
     ls $objects
-    kv rm $(kv ls)
+    kv ls | xargs kv rm
 
     set_disk b 0
     wait_until has_no_objects
