@@ -316,6 +316,8 @@ $(call test_programs,test_fsd_writeback test_fsd_fencing test_fsd_stalls): EXTRA
 # Replaces the workers, and what /proc shows of threads and mounts.
 $(call test_programs,test_fsd_stalls): EXTRA_LIBS += -Wl,--wrap=uv_queue_work,--wrap=attr_worker_peek \
 	-Wl,--wrap=inode_probe_thread_state,--wrap=signals_check_fatal,--wrap=mountinfo_visit_process_dirs
+# Closes the users file at each step of a reload.
+$(call test_programs,test_auth): EXTRA_LIBS += -Wl,--wrap=read
 # Replaces the name service.
 $(call test_programs,test_resolver): EXTRA_LIBS += -Wl,--wrap=getaddrinfo
 $(call test_programs,test_etcd): EXTRA_LIBS += $(CURL_LIBS)

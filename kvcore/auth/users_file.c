@@ -120,15 +120,21 @@ static void reload(struct users_file *file, bool is_stable)
     file->needs_reread = true;
     if (uv_now(file->timer.loop) < file->writer_until_ms)
         return;
-    int rc = read_text(file->path, &text, &errmsg);
-    for (int i = 0; i < READS_MAX && drain_events(file); i++) { /* the file changed during the read */
+
+    /* An event during the read need not mean a writer: `kv passwd` closes the file after its rename. So read again at
+     * once, and defer the reload only if the events do not stop. */
+    int rc, reads = 0;
+    bool is_changing;
+    do {
         text.len = 0;
         errmsg.text[0] = '\0';
         rc = read_text(file->path, &text, &errmsg);
-    }
+        is_changing = drain_events(file);
+    } while (is_changing && ++reads < READS_MAX);
+
     bool differs = rc == 0 && !bytes_equal(buf_bytes(&text), buf_bytes(&file->text));
     bool seems_truncated = rc < 0 || (differs && (!text.len || text.data[text.len - 1] != '\n'));
-    file->needs_reread = drain_events(file) || uv_now(file->timer.loop) < file->writer_until_ms ||
+    file->needs_reread = is_changing || uv_now(file->timer.loop) < file->writer_until_ms ||
                          (seems_truncated && (!is_stable || file->writer_until_ms));
     file->read_failed = rc < 0;
     if (file->needs_reread) {

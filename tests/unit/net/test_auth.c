@@ -9,6 +9,7 @@
 
 #include <arpa/inet.h>
 #include <crypt.h>
+#include <fcntl.h>
 #include <poll.h>
 #include <setjmp.h>
 #include <stddef.h>
@@ -500,6 +501,34 @@ static void users_file_is_reloaded_when_its_writer_closes_it(void **state)
     loop_until(&f.loop, f.clients[0].is_closed);
 }
 
+/* If positive, the users file is opened for writing and closed before that many further calls of read(2). */
+static int reads_until_close;
+
+ssize_t __real_read(int fd, void *data, size_t len);
+ssize_t __wrap_read(int fd, void *data, size_t len);
+
+ssize_t __wrap_read(int fd, void *data, size_t len)
+{
+    if (reads_until_close > 0 && --reads_until_close == 0)
+        assert_int_equal(close(open(settings.users_path, O_WRONLY | O_CLOEXEC)), 0);
+    return __real_read(fd, data, len);
+}
+
+/* `kv passwd` closes two descriptors after its rename, while the server may already be reading. */
+static void close_during_a_reload_does_not_delay_it(void **state)
+{
+    (void)state;
+    start_server();
+    for (int reads = 1; reads_until_close == 0; reads++) {
+        write_users(reads % 2 ? "alice %s\n" : "bob %s\n", "apple", "");
+        reads_until_close = reads;
+        users_file_check(f.auth->users_file);
+        assert_int_equal(f.reloads, reads);
+    }
+    reads_until_close = 0;
+    assert_true(f.reloads > 3);
+}
+
 static void plaintext_is_rejected_before_the_password_check_if_tls_is_required(void **state)
 {
     (void)state;
@@ -659,6 +688,7 @@ int main(void)
         AUTH_TEST(users_file_reload_applies_to_existing_connections),
         AUTH_TEST(invalid_missing_or_partial_users_file_is_ignored),
         AUTH_TEST(users_file_is_reloaded_when_its_writer_closes_it),
+        AUTH_TEST(close_during_a_reload_does_not_delay_it),
         AUTH_TEST(plaintext_is_rejected_before_the_password_check_if_tls_is_required),
         AUTH_TEST(handshakes_run_oldest_then_from_a_daemons_address_then_newest),
         AUTH_TEST(a_queued_handshake_takes_further_input_and_ends_with_its_connection),
