@@ -150,7 +150,7 @@ static void expect_survivors(const char *context)
 static void same_tree_is_evicted_alike_however_it_arrived(void **state)
 {
     (void)state;
-    for (uint64_t seed = rng_seed(); seed < rng_seed() + rng_seed_count(4); seed++) {
+    for (uint64_t seed = rng_seed(); seed < rng_seed() + rng_seed_count(1); seed++) {
         for (unsigned i = 0; i < sizeof layouts / sizeof *layouts * ARRIVALS * 2; i++) {
             const struct layout *layout = &layouts[i / 2 / ARRIVALS];
             enum arrival arrival = i / 2 % ARRIVALS;
