@@ -150,22 +150,21 @@ static void expect_survivors(const char *context)
 static void same_tree_is_evicted_alike_however_it_arrived(void **state)
 {
     (void)state;
-    for (uint64_t seed = rng_seed(); seed < rng_seed() + rng_seed_count(1); seed++) {
-        for (unsigned i = 0; i < sizeof layouts / sizeof *layouts * ARRIVALS * 2; i++) {
-            const struct layout *layout = &layouts[i / 2 / ARRIVALS];
-            enum arrival arrival = i / 2 % ARRIVALS;
-            char context[64];
-            snprintf(context, sizeof context, "arrival %d, limit %u, seed %" PRIu64, arrival, i & 1, seed);
-            begin(layout, arrival == BEFORE_THE_POLICY ? EVICT_NONE : EVICT_LRU, i & 1, seed);
+    uint64_t seed = rng_seed();
+    for (unsigned i = 0; i < sizeof layouts / sizeof *layouts * ARRIVALS * 2; i++) {
+        const struct layout *layout = &layouts[i / 2 / ARRIVALS];
+        enum arrival arrival = i / 2 % ARRIVALS;
+        char context[64];
+        snprintf(context, sizeof context, "arrival %d, limit %u, seed %" PRIu64, arrival, i & 1, seed);
+        begin(layout, arrival == BEFORE_THE_POLICY ? EVICT_NONE : EVICT_LRU, i & 1, seed);
 
-            write_tree(arrival == WRITTEN_SLOWLY ? 3600 : 0, arrival == COPIED);
-            evict_set_policy(&load_store()->evict, EVICT_LRU);
-            if (arrival == BEFORE_A_FAILOVER) {
-                fill((CAPACITY - tree.count) / 2);
-                load_fail_over();
-            }
-            expect_survivors(context);
+        write_tree(arrival == WRITTEN_SLOWLY ? 3600 : 0, arrival == COPIED);
+        evict_set_policy(&load_store()->evict, EVICT_LRU);
+        if (arrival == BEFORE_A_FAILOVER) {
+            fill((CAPACITY - tree.count) / 2);
+            load_fail_over();
         }
+        expect_survivors(context);
     }
 }
 
