@@ -179,14 +179,24 @@ static int put_in_partition(struct bucket_dir *dir, int store_fd, const char *na
     return rc < 0 ? rc : sync_dir(store_fd, partition);
 }
 
+/* Needs a temporary name, because an empty `owner` would read as the operator's sign that the objects are lost. */
+static int create_at_top(int store_fd, const char *name, struct bytes data)
+{
+    char temp_name[NAME_BYTES + sizeof ".new"];
+    snprintf(temp_name, sizeof temp_name, "%s.new", name);
+    int rc = write_file(store_fd, temp_name, data, true);
+    if (rc == 0)
+        rc = result(renameat(store_fd, temp_name, store_fd, name));
+    if (rc < 0)
+        unlinkat(store_fd, temp_name, 0);
+    return rc;
+}
+
+/* An existing file is rewritten in place, which also works on a full disk. */
 static int put_at_top(int store_fd, const char *name, struct bytes data)
 {
     bool is_new = faccessat(store_fd, name, F_OK, 0) < 0 && errno == ENOENT;
-    int rc = write_file(store_fd, name, data, true);
-
-    /* An empty `owner` would read as the operator's sign that the objects are lost. */
-    if (rc < 0 && is_new)
-        unlinkat(store_fd, name, 0);
+    int rc = is_new ? create_at_top(store_fd, name, data) : write_file(store_fd, name, data, true);
     return rc < 0 ? rc : result(fsync(store_fd));
 }
 

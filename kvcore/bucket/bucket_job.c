@@ -156,19 +156,28 @@ static int run_get(struct bucket_job *job, struct bucket *bucket, struct errmsg 
 {
     char name[BUCKET_NAME_BYTES];
     bucket_format_name(job->id, name);
-    int rc = bucket->ops->get(bucket, name, job->data.data, job->data.len, errmsg);
-    if (rc == 0 && XXH3_64bits(job->data.data, job->data.len) != job->checksum)
-        rc = -EBADMSG;
-    if (rc != -ENOENT && rc != -EBADMSG)
-        return rc;
 
-    int owner_rc = require_owner(job, bucket, errmsg);
-    return owner_rc < 0 ? owner_rc : rc;
+    /* A disk may have been mounted since the first attempt, so only a miss between two reads of `owner` is a loss. */
+    for (unsigned attempts = bucket->can_be_unmounted ? 2 : 1;;) {
+        int rc = bucket->ops->get(bucket, name, job->data.data, job->data.len, errmsg);
+        if (rc == 0 && XXH3_64bits(job->data.data, job->data.len) != job->checksum)
+            rc = -EBADMSG;
+        if (rc != -ENOENT && rc != -EBADMSG)
+            return rc;
+
+        int owner_rc = require_owner(job, bucket, errmsg);
+        if (owner_rc < 0)
+            return owner_rc;
+        if (--attempts == 0)
+            return rc;
+    }
 }
 
 static int run_list(struct bucket_job *job, struct bucket *bucket, struct errmsg *errmsg)
 {
-    int rc = bucket->ops->list(bucket, (unsigned)job->id, &job->data, errmsg);
+    int rc = bucket->can_be_unmounted ? require_owner(job, bucket, errmsg) : 0;
+    if (rc == 0)
+        rc = bucket->ops->list(bucket, (unsigned)job->id, &job->data, errmsg);
     if (rc < 0)
         return rc;
     if (job->data.len)

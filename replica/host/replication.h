@@ -197,7 +197,7 @@ void replication_close(struct replication *replication, void (*on_closed)(void *
 /* Returns 0 if this primary may move its first file to the bucket, -EAGAIN if a member has not confirmed that it can
  * use the bucket, or -ENOTSUP. Unless `bucket_hash` is 0, each member must also report that hash (struct ack). */
 int replication_check_first_upload(const struct replication *replication, uint64_t bucket_hash, struct errmsg *errmsg);
-/* Returns -EAGAIN if an in-sync replica's disk hangs before `index`, for which the bucket's deletions wait. */
+/* Returns -EAGAIN if an in-sync replica counts as hung and has not synced `index`, for which the deletions wait. */
 int replication_check_deletions(const struct replication *replication, uint64_t index, struct errmsg *errmsg);
 
 /* Changes the setting min-in-sync. Writes that wait for it continue at the next tick. */

@@ -526,7 +526,7 @@ own_bucket() {
     grep -x RequiresMountsFor=/run/disk/cache $drop_in
     on-a mkdir -p $store/0a
     own_bucket $store
-    on-a touch $store/0a/0123456789abcd0a $store/0a/mine $store/probe-0123456789abcdef
+    on-a touch $store/0a/0123456789abcd0a $store/0a/mine $store/probe-0123456789abcdef $store/owner.new
     installs 0 'kept .*kv-setup-bucket.conf' "${install[@]}"
 
     on-a kv setup reset

@@ -33,6 +33,7 @@
 #define HEX_2         "[0-9a-f][0-9a-f]"
 #define HEX_16        HEX_2 HEX_2 HEX_2 HEX_2 HEX_2 HEX_2 HEX_2 HEX_2
 #define STORE_NAME    "kvfs-" HEX_16
+#define CONTROL_NAME  "@(owner|probe-" HEX_16 ")?(.new)"
 #define NETWORK_TYPES "@(nfs*|cifs|smb3|ceph|fuse.*)"
 
 enum { SHARED_UID = 7400 }; /* as in scripts/compose.yaml and the chart */
@@ -369,7 +370,7 @@ int setup_delete_bucket(struct setup *setup, const char *config, const char *dat
         return -EIO;
     int rc = remove_objects(AT_FDCWD, dir, (const char *const[]){STORE_NAME, HEX_2, HEX_16, NULL});
     if (rc == 0)
-        rc = remove_objects(AT_FDCWD, dir, (const char *const[]){STORE_NAME, "@(owner|probe-" HEX_16 ")", NULL});
+        rc = remove_objects(AT_FDCWD, dir, (const char *const[]){STORE_NAME, CONTROL_NAME, NULL});
     if (rc < 0)
         return errmsg_set(&setup->errmsg, rc, "cannot delete the objects in %s: %s", path, strerror(-rc));
     setup_report(setup, "deleted the objects in %s", path);

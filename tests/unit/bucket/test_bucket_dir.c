@@ -12,6 +12,7 @@
 #include <stdlib.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #include <cmocka.h>
@@ -232,6 +233,24 @@ static void a_failed_write_leaves_no_empty_owner(void **state)
     assert_int_equal(check(single, BUCKET_CLAIM_OWN), -ENODEV);
 }
 
+static void exit_at_once(int signal_number) { _exit(signal_number); }
+
+static void a_crash_leaves_no_empty_owner(void **state)
+{
+    (void)state;
+    pid_t child = fork();
+    if (child == 0) {
+        signal(SIGXFSZ, exit_at_once);
+        _exit(setrlimit(RLIMIT_FSIZE, &(struct rlimit){}) < 0 || create(single) < 0);
+    }
+    int status;
+    assert_int_equal(waitpid(child, &status, 0), child);
+    assert_int_equal(WEXITSTATUS(status), SIGXFSZ);
+
+    assert_int_equal(check(single, BUCKET_CLAIM_OWN), -ENODEV);
+    assert_int_equal(create(single), 0);
+}
+
 static void an_upload_fails_below_an_owner_of_another_series(void **state)
 {
     (void)state;
@@ -308,6 +327,46 @@ static void a_job_verifies_checksums(void **state)
     job->checksum ^= 1;
     bucket_job_run(job, bucket);
     assert_int_equal(job->rc, -EBADMSG);
+    bucket_job_free(job);
+}
+
+static const struct bucket_ops *dir_ops;
+
+/* The disk is mounted just before `owner` is read. */
+static int get_after_mount(struct bucket *self, const char *name, char *ret_data, size_t length, struct errmsg *errmsg)
+{
+    if (strcmp(name, OWNER_NAME) == 0 && access("disk", F_OK) == 0)
+        assert_int_equal(rename("disk", STORE_DIR), 0);
+    return dir_ops->get(self, name, ret_data, length, errmsg);
+}
+
+static void run_during_mount(struct bucket_job *job)
+{
+    struct bucket_ops ops = *(dir_ops = bucket->ops);
+    ops.get = get_after_mount;
+    assert_true(rename(STORE_DIR, "disk") == 0 && mkdir(STORE_DIR, 0700) == 0);
+
+    bucket->ops = &ops;
+    bucket_job_run(job, bucket);
+    bucket->ops = dir_ops;
+}
+
+static void a_mount_during_a_job_loses_no_object(void **state)
+{
+    (void)state;
+    assert_int_equal(create(single), 0);
+    struct bucket_job *job = new_put(ID);
+    bucket_job_run(job, bucket);
+
+    job->verb = BUCKET_GET;
+    run_during_mount(job);
+    assert_int_equal(job->rc, 0);
+    bucket_job_free(job);
+
+    job = bucket_job_new(BUCKET_LIST, bucket_partition_of(ID), 0);
+    job->series = series;
+    run_during_mount(job);
+    assert_true(job->rc == 0 && bucket_job_lists(job, ID));
     bucket_job_free(job);
 }
 
@@ -390,12 +449,14 @@ int main(void)
         DIR_TEST(a_check_creates_the_bucket_only_if_it_may_and_leaves_no_probe),
         DIR_TEST(the_hash_changes_only_with_the_directory),
         DIR_TEST(a_failed_write_leaves_no_empty_owner),
+        DIR_TEST(a_crash_leaves_no_empty_owner),
         DIR_TEST(an_upload_fails_below_an_owner_of_another_series),
         DIR_TEST(a_copy_deletes_nothing_until_it_is_given_the_bucket),
         DIR_TEST(the_bucket_passes_to_each_later_primary_of_the_shard),
         DIR_TEST(an_object_is_lost_only_in_a_bucket_with_an_owner),
         DIR_TEST(an_object_is_damaged_only_in_a_bucket_with_a_valid_owner),
         DIR_TEST(a_job_verifies_checksums),
+        DIR_TEST(a_mount_during_a_job_loses_no_object),
         DIR_TEST(a_failed_deletion_does_not_keep_the_other_objects),
         DIR_TEST(fetches_that_hang_stop_neither_uploads_nor_the_shutdown),
     };
