@@ -125,11 +125,13 @@ void mount_stats_add(struct fs *fs, struct kv_fields *fields)
     fields_number(fields, "pid", (uint64_t)getpid());
     fields_counter(fields, "restarts", fs->journal ? fs->journal->header->restarts : 0,
                    "Times that the mount's daemon was replaced, after a crash or for an upgrade.");
+
     add_calls(fs->meter, fields);
     add_traffic(fs, fields);
     /* Not a metric, because it is only as recent as the last read of .kvfs/stats. The replica exports its own lag. */
     if (fs->control->has_behind_ms && is_connected)
         fields_number(fields, "replica.behind_ms", fs->control->behind_ms);
+
     if (fs_records_dentries(fs))
         add_caches(fs, fields);
     if (fs->writeback)

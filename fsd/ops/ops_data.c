@@ -306,16 +306,19 @@ static const struct kv_request *finish_capability(struct fs_call *call, const st
         call->saved_request.op = KV_OP_REMOVEXATTR;
         return &call->saved_request;
     }
+
     /* The write then fails too, but with EIO if its caller has lost a lock. */
     bool is_inaccessible = call->saved_request.op == KV_OP_GETXATTR &&
                            (reply->error == -EACCES || reply->error == -ENOENT || reply->error == -ESTALE);
     if (reply->error && reply->error != -ENODATA && !is_inaccessible)
         return finish_none(call, reply);
+
     /* Without a lease on the file, no recall would report a new capability. Buffered writes cannot wait for one. */
     struct fs *fs = call->fs;
     bool lacks_lease = fs_has_leases(fs) && !fs->buffers_writes && !meta_cache_has_inode(&fs->meta_cache, call->id);
     open_files_set_no_capability(&fs->open_files, call->id,
                                  !is_inaccessible && !lacks_lease && !fs_is_overtaken(call, call->id));
+
     struct kernel_file file;
     memcpy(&file, call->saved_bytes.data, sizeof file);
     kernel_request_set_interrupt(call->req, NULL, NULL);

@@ -230,12 +230,14 @@ static int admit(struct store_storage *backing, const struct storage_need *need,
     engine->disk_rejections += disk_is_full_error(rc) || rc == -EIO;
     if (!reply)
         return rc; /* the rules below are for the writes of clients */
+
     bool may_succeed_elsewhere = rc == -EIO || (disk_is_full_error(rc) && !is_oversized);
     if (may_succeed_elsewhere && engine->admission.expects_switchover)
         return delay_write(engine, "the primary's disk is full or has failed, and a replica is about to take over",
                            reply);
     if (rc != 0 || need->shrinks)
         return rc;
+
     /* Without a log, no reply is ever queued, so the request waits instead. */
     if (!engine->has_writer && need->may_wait && backpressure_applies(engine->snapshots.pressure, need->record_bytes))
         return delay_write(engine, "the store is waiting for its disk to write a snapshot", reply);

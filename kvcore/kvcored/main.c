@@ -530,9 +530,11 @@ static int start(struct kvcored *daemon, const struct config *config, struct err
                                     .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT,
                                     .uses_io_uring = config->io_uring != TRISTATE_NO,
                                     .busy_poll = config->busy_poll != TRISTATE_NO ? &daemon->busy_poll : NULL};
+
     int rc = auth_config_login(&config->auth, &daemon->login, errmsg);
     if (rc < 0)
         return rc;
+
     log_data_directory(engine.dir);
     rc = engine_open(&daemon->engine, &daemon->loop, &engine, errmsg);
     if (rc < 0)
@@ -540,6 +542,7 @@ static int start(struct kvcored *daemon, const struct config *config, struct err
     daemon->engine.store.live_config = &daemon->live_config;
     daemon->dump_info.add = add_dump_info;
     store_add_info_source(&daemon->engine.store, &daemon->dump_info);
+
     rc = server_new(&daemon->loop, &daemon->engine.store, &server, &daemon->server);
     if (rc < 0) {
         engine_close(&daemon->engine, NULL, NULL);
@@ -552,6 +555,7 @@ static int start(struct kvcored *daemon, const struct config *config, struct err
         server_free(daemon->server, on_replication_closed, daemon);
         return rc;
     }
+
     rc = serve(daemon, config, errmsg);
     if (rc < 0)
         stop(daemon);

@@ -279,12 +279,14 @@ void forward_begin_redis(struct reply_target target, const struct kv_request *re
         downstream_reject(target, -ETIMEDOUT, "info: a shard of the proxy's store does not reply");
         return;
     }
+
     struct client *client = downstream_client(downstream);
     struct forward *forward = client ? forward_new(proxy) : NULL;
     if (!forward) {
         downstream_reject(target, -ENOMEM, "%s: the proxy is out of memory", kv_op_info(request->op)->name);
         return;
     }
+
     *forward = (struct forward){
         .call = {.on_reply = on_reply, .stream = downstream->dedicated ? 0 : (uint32_t)downstream->number},
         .target = target,
@@ -298,12 +300,14 @@ void forward_begin_redis(struct reply_target target, const struct kv_request *re
         forward->covered_writes = downstream->writes;
     if (!forward->window_bytes) /* the time for which it blocks is no latency */
         downstream_record_latency(&forward->target);
+
     LIST_INSERT_HEAD(&downstream->forwards, forward, list);
     downstream->window_bytes += forward->window_bytes;
     reply_bound_begin(&downstream->reply_bound, kind);
     proxy->request_bytes += bytes;
     proxy->forwarded++;
     ++*(forward->window_bytes ? &proxy->in_flight : &proxy->waiting);
+
     struct kv_request adapted;
     bool is_adapted = kind == REPLY_LIMITED || request->options & KV_OPT_ROUND;
     const struct kv_reply *reply;
@@ -314,6 +318,7 @@ void forward_begin_redis(struct reply_target target, const struct kv_request *re
         reply = submit_lookup(forward, is_adapted ? &adapted : request);
     else
         reply = submit(forward, client, is_adapted ? &adapted : request);
+
     if (reply)
         forward_end(forward, reply);
     else if (is_optional)

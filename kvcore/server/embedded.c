@@ -199,6 +199,7 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
     request_timing_init(&timing, &(struct request_times){.start_ns = start_ns, .mark_ns = start_ns}, request,
                         (struct request_label){request->op, NULL}, embedded->session.id);
     prefix_counts_advance(&store->activity.prefixes, start_ns / 1000000);
+
     struct aof_writer *writer = engine_aof_writer(&embedded->engine);
     uint64_t earlier_bytes = writer ? writer->bytes : 0;
     struct store_outcome outcome = store_execute(store, &embedded->session, request, &embedded->reply);
@@ -206,6 +207,7 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
         aof_writer_throttle(writer, writer->bytes - earlier_bytes, &outcome.commit_wait);
     embedded->session.disk_wait = 0; /* this backend parks nothing, so later requests need not wait */
     request_times_end_phase(&timing.times, PHASE_RUN, clock_now_ns());
+
     bool writes_log = writer && aof_writer_has_unwritten(writer);
     const struct kv_reply *reply = outcome.deferred
                                        ? defer_reply(embedded, request->op, call, outcome.deferred)
@@ -215,6 +217,7 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
         ((struct parked_call *)call->backend_state)->timing = timing;
         return NULL;
     }
+
     if (writes_log && !aof_writer_has_unwritten(writer))
         request_times_end_phase(&timing.times, PHASE_DISK, clock_now_ns());
     activity_finish(store, &embedded->session, &timing, timing.times.mark_ns);

@@ -163,6 +163,7 @@ static void append_names(struct errmsg *text, const struct outage *outage, const
     bool has_one_error = true, is_down = outage->kind == OUTAGE_DOWN;
     for (size_t i = 0; (daemon = json_array_get(named, i)); i++)
         has_one_error &= row_is(daemon, "error", row_text(first, "error"));
+
     for (size_t i = 0; i < NAMES_MAX && (daemon = json_array_get(named, i)); i++) {
         const char *address = row_text(daemon, "address"), *separator = i + 1 < count ? ", " : " and ";
         bool is_host = has_host_failed(outage, address);
@@ -172,6 +173,7 @@ static void append_names(struct errmsg *text, const struct outage *outage, const
     }
     if (count > NAMES_MAX)
         errmsg_append(text, " and %zu more", count - NAMES_MAX);
+
     if (outage->kind == OUTAGE_BLOCKED)
         return;
     errmsg_append(text, " %s", !is_down ? "cannot be polled from here" : count > 1 ? "do not reply" : "does not reply");
@@ -202,6 +204,7 @@ static void append_impact(struct errmsg *text, const struct outage *outage)
             count++;
         }
     }
+
     bool may_be_down = is_down;
     for (size_t i = 0; (row = json_array_get(shards, i)); i++) {
         const json_t *members = json_object_get(row, "members");
@@ -211,6 +214,7 @@ static void append_impact(struct errmsg *text, const struct outage *outage)
             count++;
         }
     }
+
     if (!count && is_down)
         return;
     if (!count && row_find(outage->consequences, "kind", "map-unreadable"))

@@ -211,9 +211,11 @@ static void print_result(struct check_run *check)
     uint64_t index;
     if (!starts)
         check->exit_code = cli_worst(check->exit_code, EXIT_NO);
+
     for (size_t i = 0; i < check->count; i++)
         if (log_truncate_index_of(check->names[i], &index))
             show_changes(check, check->names[i], starts ? recovery.tree : NULL);
+
     if (check->files)
         output_json(json_pack("{s:s,s:o,s:b,s:s,s:I}", "directory", check->path, "files", check->files, "starts",
                               starts, "report", starts ? recovery.report : errmsg.text, "unchecked_objects",
@@ -226,6 +228,7 @@ static void print_result(struct check_run *check)
     if (objects && !check->files)
         printf("%s: its files refer to %zu %s in a bucket, which this command does not check\n", check->path, objects,
                objects == 1 ? "object" : "objects");
+
     if (starts)
         tree_free(recovery.tree);
 }

@@ -142,10 +142,12 @@ static int process_item(struct copy *copy, struct item_source *source, struct it
         copy->unchanged++;
         return 0;
     }
+
     source->error_text[0] = '\0';
     int rc = copy_one(copy, source, sink, item);
     if (rc == -ESTALE) /* removed concurrently: skip it silently */
         return 0;
+
     bool blocked = is_dir && (rc == -EEXIST || rc == -ENOTDIR);
     if (rc == COPY_CHANGED)
         copy_report_error(copy, item->path, rc, "changed while it was being read; run the command again");
@@ -154,6 +156,7 @@ static int process_item(struct copy *copy, struct item_source *source, struct it
                           blocked ? "the target exists and is not a directory" : source->error_text);
     else
         copy->items++;
+
     if (is_dir && (rc == 0 || blocked)) {
         struct open_dir *dir = dir_enter(*dirs, item);
         if (!dir)

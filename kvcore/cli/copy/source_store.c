@@ -311,6 +311,7 @@ static int store_next(struct item_source *source, struct copy *copy, struct copy
         store->skipped = self_copy_inode_id(store->cli, store->destination);
         store->destination = NULL;
     }
+
     while (store->level) {
         size_t at;
         int rc = level_next(store->level, store->read_options, &at);
@@ -320,6 +321,8 @@ static int store_next(struct item_source *source, struct copy *copy, struct copy
                 return rc;
             continue;
         }
+
+        /* The listing of this directory has ended or failed. */
         store->path[store->level->path_len] = '\0';
         if (rc < 0 && !is_gone(rc)) {
             copy_report_error(copy, store->path, rc, store->level->listing.page.reply.text);

@@ -228,6 +228,7 @@ static const char *decode_fields(json_t *json, struct bundle *bundle)
     for (int i = 0; i < BUCKET_OPTIONS; i++)
         if (json_unpack(json, "{s?s}", setup_bucket_options[i].field, &bundle->bucket.of[i]) < 0)
             return setup_bucket_options[i].field;
+
     if (json_unpack(json, "{s?i}", "days", &bundle->days) < 0 || bundle->days < 0 || bundle->days > SETUP_DAYS_MAX)
         return "days";
     if (json_unpack(json, "{s?i}", "rotation", &bundle->rotation) < 0 || bundle->rotation < ROTATION_NONE ||

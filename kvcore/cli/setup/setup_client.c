@@ -304,6 +304,7 @@ static int bind_duplicates(struct setup *setup, const struct client_mount *mount
     for (struct fstab_line line = {0}; setup_next_fstab_line(setup, &line);) {
         if (!has_password(mount, &line) || !is_same_store(setup, mount, &line) || strcmp(line.dir, source->dir) == 0)
             continue;
+
         bool is_duplicate = setup_has_same_options(setup, line.options, source->options) &&
                             strstr(setup->records, setup_format_mount_record(setup, line.dir)) &&
                             !is_inside(line.dir, source->dir) && !has_dependent_line(setup, line.dir);

@@ -73,11 +73,13 @@ int setup_plan_config(struct setup *setup, struct setup_file *file, const char *
         file->text = setup_format(setup, SETUP_CONFIG_HEADER "\n%s", settings);
     if (!strstr(file->text, SETUP_CONFIG_HEADER))
         return setup_fail_conflict(setup, file->path);
+
     const char *old_list = setup_find_setting(setup, file->text, name);
     const char *scheme_end = strstr(old_list, "://");
     bool is_outdated = *list && setup_may_replace(setup, scheme_end ? scheme_end + strlen("://") : old_list);
     if (!is_outdated && setup_list_extends(old_list, list))
         return 0;
+
     if (*old_list && (is_outdated || setup_list_extends(list, old_list)))
         file->text = setup_take(setup, config_text_set(file->text, name, list));
     else if (is_installed(setup)) /* the removal of a member must not prevent a renewal */

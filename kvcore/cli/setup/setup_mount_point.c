@@ -105,6 +105,7 @@ void setup_release_mount_point(struct setup *setup, const char *dir)
     int flags = 0, fd = open_local_dir(setup, dir), rc = fd < 0 ? fd : is_in_use ? 0 : set_immutable(fd, false);
     if (rc > 0)
         setup_report(setup, "made %s writable again", dir);
+
     if (rc < 0 && rc != -ENOENT && !is_in_use)
         cli_error(setup->cli, "warning: %s may still be immutable: %s; run `chattr -i` on it", dir, strerror(-rc));
     if (rc == 0 && ioctl(fd, FS_IOC_GETFLAGS, &flags) == 0 && flags & FS_IMMUTABLE_FL)
@@ -112,6 +113,7 @@ void setup_release_mount_point(struct setup *setup, const char *dir)
                   "warning: %s stays immutable, because another line of fstab uses it; to make it writable, unmount "
                   "it and run `chattr -i` on it",
                   dir);
+
     if (fd >= 0)
         close(fd);
 }

@@ -55,12 +55,14 @@ static int fetch_store(struct setup *setup, struct bundle *common)
         return -EIO;
     if (fetch_credentials(setup, setup->from, common) < 0)
         return -EIO;
+
     if (setup_uses_second_password(setup, config) && setup_fetch(setup, setup->from, "password.second", &second) != 0)
         return -EIO;
     if (second) { /* clients may send it already, so the rotation continues */
         store->second_password = common->second_password = setup_next_line(setup, &second);
         store->rotation = ROTATION_ACCEPT;
     }
+
     const char *size = setup_find_setting(setup, config, "maxmemory");
     if (*size && strcmp(setup_find_setting(setup, config, "maxmemory-policy"), "allkeys-lru") == 0)
         store->cache = common->cache = size;
@@ -219,16 +221,19 @@ static int compare_server(struct setup *setup, struct recovery *recovery, const 
     const char *print_second = "sh -c 'cat " SETUP_SECOND_FILE " 2>/dev/null || true'";
     if (fetch_credentials(setup, entry, &other) < 0 || setup_run_on(setup, entry, print_second, NULL, &second) != 0)
         return setup_fail_on_host(setup);
+
     second = setup_next_line(setup, &second);
     bool uses_second = !config || setup_uses_second_password(setup, config); /* a lost file may have had the setting */
     if (*second && uses_second)
         other.second_password = second;
+
     if (compare_passwords(setup, named, entry, &other) < 0)
         return -ESTALE;
     if (strcmp(other.ca, named->ca) != 0)
         setup_allow_replacing(setup, other.ca);
     if (*second && !accepts_password(named, second))
         setup_allow_replacing(setup, second);
+
     if (accepts_all_of(named, &other))
         return 0;
     recovery->further_password = find_further_password(&other, named);
@@ -303,14 +308,17 @@ static int plan_server(struct setup *setup, struct recovery *recovery, const str
             setup_report(setup, "%s could not be read, so its file keeps an earlier certificate. Run: kv setup renew%s",
                          entry, setup_dir_option(setup));
     }
+
     if (!bundle.identity) {
         recovery->unreachable = entry;
         return 0;
     }
+
     /* The store reports its members in another order, and a shard forms again only if all lists are equal. */
     const char *members = server->is_ours && server->config ? setup_find_setting(setup, server->config, "members") : "";
     if (*members && strcmp(members, shard) != 0)
         setup_allow_replacing(setup, members);
+
     bundle.server = entry;
     bundle.bucket = setup->bundle.bucket;
     bundle.shards = setup_list_has(bundle.servers, entry) ? NULL : shard;

@@ -44,6 +44,7 @@ int setup_plan_proxy(struct setup *setup, bool is_public, struct setup_file *ret
         return installed ? 0 : -EINVAL;
     if (setup->redis && !*store)
         return errmsg_set(&setup->errmsg, -EINVAL, "--redis needs a line store = \"ADDRESS\" in " SETUP_CLIENT_FILE);
+
     struct setup_file *file = setup_plan(setup, CONFIG_FILE, 0644);
     if (!file)
         return -EINVAL;
@@ -51,6 +52,7 @@ int setup_plan_proxy(struct setup *setup, bool is_public, struct setup_file *ret
         comments = setup_format(setup, "\n%s", file->text);
         file->text = NULL;
     }
+
     const char *listen = is_public ? "listen = {\"" ADDRESS "\"}" : "unix = \"" SOCKET_PATH "\"\nunix-any-user = yes";
     const char *settings =
         setup_format(setup, "store = \"%s\"\n%s\n" SETUP_ACCESS_SETTINGS "%s", store, listen, comments);

@@ -185,10 +185,13 @@ static int reset_server(struct setup *setup, const char *config, const char *dat
         return -EIO;
     if (datadir_is_in_use(dir))
         return errmsg_set(&setup->errmsg, -EBUSY, "a node still uses %s; stop it and repeat the command", dir);
+
+    /* The bucket is deleted first, because the data directory shows which objects are this store's. */
     if (*data_dir && setup_delete_bucket(setup, config, data_dir, access(OLD_DATA_DIR, F_OK) == 0) < 0)
         return -EIO;
     if (*data_dir && delete_data(setup, data_dir) < 0)
         return -EIO;
+
     bool has_data = !*dir || access(setup_format(setup, "%s/node.conf", dir), F_OK) == 0 || errno != ENOENT;
     if ((has_data ? save_data_ca(setup) : remove_config(setup, "data-ca.pem")) < 0 ||
         remove_config(setup, "@(node.pem|s3-credentials|s3-ca.pem|revision)") < 0)
@@ -198,6 +201,7 @@ static int reset_server(struct setup *setup, const char *config, const char *dat
                      setup->server_only ? " --server" : "");
         return 0;
     }
+
     if (setup_remove_drop_in(setup) < 0)
         return -EIO;
     struct stat file;

@@ -139,10 +139,12 @@ static int plan_config(struct setup *setup, int port, bool *ret_is_new, struct b
     if (!file)
         return -EINVAL;
     *ret_is_new = !file->text || strcmp(setup_take(setup, config_text_list(file->text)), DEFAULT_SETTINGS) == 0;
+
     /* A member whose configuration was lost, or reset by a package upgrade, has the keys of this store. */
     bool is_member = *members && access(IDENTITY_FILE, F_OK) == 0 && access(DATA_DIR "/shard.conf", F_OK) == 0;
     if (*ret_is_new && !is_member && (*members || setup->bundle.cache) && check_default_store_is_empty(setup) < 0)
         return -EINVAL;
+
     if (*ret_is_new && file->text) {
         /* The user may have added comments, so a copy is written first. */
         struct setup_file config = *file, *copy = setup_plan_exact(setup, CONFIG_FILE ".orig", file->mode, file->text);
@@ -153,6 +155,7 @@ static int plan_config(struct setup *setup, int port, bool *ret_is_new, struct b
         *file = config;
         file->text = NULL;
     }
+
     int rc = setup_plan_config(setup, file, format_settings(setup, members, port), "members", members);
     if (rc == 0 && shard && !*setup_find_setting(setup, file->text, "first-shard"))
         file->text = setup_append_line(setup, file->text, "first-shard = no\n");

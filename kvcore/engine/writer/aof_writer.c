@@ -444,6 +444,7 @@ enum reply_readiness aof_writer_check_reply(const struct aof_writer *writer, con
     if (writer->is_replicated)
         return wait->index <= (synced ? writer->committed_synced : writer->committed) ? REPLY_READY
                                                                                       : REPLY_AFTER_COMMIT;
+
     /* commit_queue.h explains why reads proceed */
     if (wait->level == DURABILITY_MEMORY || (wait->is_read && aof_writer_error(writer) < 0))
         return REPLY_READY;

@@ -211,17 +211,20 @@ int snapshots_admit(struct snapshots *snapshots, uint64_t record_bytes, uint64_t
     data_bytes += data_bytes / 4 + ROUNDED_BYTES;
     uint64_t bytes = record_bytes + data_bytes;
     const struct disk_budget *budget = &snapshots->budget;
+
     if (snapshots->current || snapshots->working)
         snapshots_update_backpressure(snapshots);
     if (bytes <= snapshots->allowed_bytes) {
         snapshots->allowed_bytes -= bytes;
         return 0;
     }
+
     snapshots_update_budget(snapshots);
     if (!snapshots->writer)
         return 0;
     if (disk_budget_is_short(budget) || disk_budget_should_reclaim(budget))
         snapshots_check_soon(snapshots);
+
     bool fits = disk_budget_fits(budget, data_bytes);
     bool admits = disk_budget_admits(budget, record_bytes, data_bytes, AOF_WRITER_RESERVE_BYTES);
     if (fits && !admits) { /* the log may have preallocated more than it needs now */
@@ -231,6 +234,7 @@ int snapshots_admit(struct snapshots *snapshots, uint64_t record_bytes, uint64_t
     }
     if (is_reclaiming(snapshots)) /* the space for the next snapshot is being freed */
         admits |= budget->free >= record_bytes + AOF_WRITER_RESERVE_BYTES;
+
     if (!fits || !admits) {
         snapshots->writer->full |= fits; /* a snapshot frees space, whatever has used it up */
         snapshots->rejected_bytes = data_bytes < ORDINARY_WRITE_BYTES ? data_bytes : ORDINARY_WRITE_BYTES;
