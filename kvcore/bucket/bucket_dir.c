@@ -192,7 +192,7 @@ static int create_at_top(int store_fd, const char *name, struct bytes data)
     return rc;
 }
 
-/* An existing file is rewritten in place, which also works on a full disk. */
+/* An existing file is rewritten in place, which usually needs no free space. */
 static int put_at_top(int store_fd, const char *name, struct bytes data)
 {
     bool is_new = faccessat(store_fd, name, F_OK, 0) < 0 && errno == ENOENT;
