@@ -113,6 +113,8 @@ check:
 # of each fuzzer. The first command checks the sources that `make fuzz` compiles differently.
 TREE_SOURCES := $(addprefix kvcore/,base/% containers/% tree/% persist/snapshot/% store/exec/%)
 CLANG_TESTS := $(filter $(foreach part,tree store server fsd,$(BUILD)/tests/unit/$(part)/%),$(UNIT_TESTS)) $(FUZZERS)
+# This test alone would take a quarter of the time. Other tests of entries run the same code.
+CLANG_TESTS := $(filter-out %/test_entries_layout,$(CLANG_TESTS))
 check-clang: | packages
 	@$(CLANG) -fsyntax-only -std=c23 -D_GNU_SOURCE -I. $(FUZZ_DEFINES) $(CORE_CFLAGS) $(FUSE_CFLAGS) \
 		$$(grep -rlw --include='*.c' SLOTS kvcore replica sentinel fsd tests/fuzz tests/support tests/sim)
