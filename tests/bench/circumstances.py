@@ -52,6 +52,9 @@ PROGRAMS = "ip", "tc", "openssl", "setfacl", "setpriv"
 COLUMNS_PER_TABLE = 5
 # More testbeds than CPUs would delay each other's jobs.
 TESTBEDS_AT_ONCE = min(len(harness.CPUS), 8)
+# These columns have 27 mounts of a full cache, each of which scans all processes (fsd/host/open_reporter.h). Two such
+# testbeds would spend most of two CPUs on that.
+EXCLUSIVE_COLUMNS = {"combined"}
 
 # The most round trips of some cells. A comparison with the quiet cell would not show that both are slow.
 TARGETS = {
@@ -185,7 +188,11 @@ class Matrix:
     def measure(self, cells: list[Cell]) -> None:
         """Replaces the cells' earlier costs. The last columns take longest, so they start first."""
         columns = [column for column in reversed(COLUMNS) if any(cell[1] == column for cell in cells)]
-        pool = ThreadPoolExecutor(TESTBEDS_AT_ONCE)
+        self.measure_columns([column for column in columns if column in EXCLUSIVE_COLUMNS], cells, 1)
+        self.measure_columns([column for column in columns if column not in EXCLUSIVE_COLUMNS], cells, TESTBEDS_AT_ONCE)
+
+    def measure_columns(self, columns: list[str], cells: list[Cell], testbeds: int) -> None:
+        pool = ThreadPoolExecutor(testbeds)
         try:
             results = [(costs, pool.submit(self.measure_column, programs, column, cells))
                        for column in columns for programs, costs in zip(self.builds, (self.current, self.previous))]
