@@ -247,7 +247,7 @@ check-containers: $(PROGRAMS)
 
 check-members:
 	@KV_TEST_JOBS=1 $(MAKE) --no-print-directory LONG=yes \
-		TESTS='$(addprefix tests/,$(shell sed -n 's/\.bats last$$/.bats/p' tests/long-files))' check
+		TESTS='$(addprefix tests/,$(shell sed -n 's/\.bats first$$/.bats/p' tests/long-files))' check
 
 # The timeout allows for the builds of the releases.
 check-releases:

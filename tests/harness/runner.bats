@@ -91,16 +91,16 @@ SAMPLE
     grep '^  build/tests/test_slow: ' last.out
 }
 
-@test "a file that is marked as last runs after the others, and counts in the total" {
-    write_sample <<<'TEST "one" { echo last >>order && false; }'
-    mv tests/sample.bats tests/members.bats
+@test "a file that is marked as first runs before the others, and counts in the total" {
+    write_sample <<<'TEST "one" { echo first >>order && false; }'
+    mv tests/sample.bats tests/store.bats
     write_sample <<<'TEST "one" { echo other >>order; }'
-    echo 'members.bats last' >tests/long-files
+    echo 'store.bats first' >tests/long-files
     exits 0 '^1 passed, 0 failed$' "${CLEAN[@]}" tests/run
     rm order
-    exits 1 '^  tests/members.bats: one' "${CLEAN[@]}" LONG=yes KV_TEST_JOBS=1 tests/run
+    exits 1 '^  tests/store.bats: one' "${CLEAN[@]}" LONG=yes KV_TEST_JOBS=1 tests/run
     is '1 passed, 1 failed' tail -n 1 last.out
-    is $'other\nlast' cat order
+    is $'first\nother' cat order
 }
 
 @test "a failure outside the tests repeats the whole file" {
