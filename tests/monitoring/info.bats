@@ -49,7 +49,12 @@ info_holds() { info_is "$1" "$2" true; }
     wait_until info_holds a '.persistence | .snapshot_duration.count == .snapshots_taken and .snapshots_taken > 0 and
         .log_write_duration.sum_ns > 0 and .log_sync_duration.sum_ns > 0'
     on a info persistence | grep -E '^log_sync_duration:count=[1-9][0-9]*,mean_us=[0-9.]+,p50_us=[0-9.]+,p99_us='
-    info_is a .net.io_uring "$(find "/proc/${NODE_PID[a]}/fd" -lname '*io_uring*' | grep -c . || true)"
+
+    # A recent libuv has a ring of its own.
+    count_rings() { find "/proc/${NODE_PID[$1]}/fd" -lname '*io_uring*' | wc -l; }
+    start_node b --io-uring no
+    info_is b .net.io_uring 0
+    info_is a .net.io_uring $(($(count_rings a) - $(count_rings b)))
 }
 
 @test "totals merge histograms, include operations that only one shard has seen, and do not add up users" {
