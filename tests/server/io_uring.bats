@@ -4,10 +4,20 @@
 load ../lib/common
 load ../lib/expect
 
-# start_traced STRACE_OPTION [ARGUMENT...]: starts a node whose io_uring calls are recorded in $T/calls.
+# Prints how many rings libuv creates for an event loop. Those of a node's loop precede its own.
+count_libuv_rings() {
+    strace -q -e trace=io_uring_setup /usr/bin/python3 -c 'import ctypes; ctypes.CDLL("libuv.so.1").uv_default_loop()' 2>&1 |
+        grep -c io_uring_setup || true
+}
+
+# start_traced STRACE_OPTION [ARGUMENT...]: starts a node whose io_uring calls are recorded in $T/calls. libuv gets no
+# ring, so all calls of io_uring_enter are the node's.
 start_traced() {
     strace -o /dev/null true || skip "strace cannot trace here"
-    ASAN_OPTIONS=${ASAN_OPTIONS:-}:detect_leaks=0 strace -D -q -o "$T/calls" -e trace=io_uring_setup,io_uring_enter "$1" \
+    local rings options=(-D -q -o "$T/calls" -e 'trace=io_uring_setup,io_uring_enter')
+    rings=$(count_libuv_rings)
+    [ "$rings" -eq 0 ] || options+=("--inject=io_uring_setup:error=ENOSYS:when=1..$rings")
+    ASAN_OPTIONS=${ASAN_OPTIONS:-}:detect_leaks=0 strace "${options[@]}" "$1" \
         "$KV_BIN/kvcored" --unix "$T/s.sock" -d "$T/data" "${@:2}" >"$T/server.out" 2>"$T/server.log" </dev/null 3>&- &
     SERVER_PID=$!
     export KV_STORE=kv+unix://$T/s.sock
@@ -60,6 +70,7 @@ needs_io_uring() { ! grep -q 'io_uring is unavailable' "$T/server.log" || skip "
 }
 
 @test "with io-uring = no, kvcored survives a filter that kills on io_uring" {
+    [ "$(count_libuv_rings)" -eq 0 ] || skip "this libuv uses io_uring itself"
     start_traced --inject=io_uring_setup:signal=KILL --io-uring=no
     send_together
 }

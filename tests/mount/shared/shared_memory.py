@@ -21,6 +21,8 @@ import lmdb
 check, A, B, *arguments = sys.argv[1:]
 
 SQLITE_WRITE_LOCK = 120  # the byte that SQLite locks before it writes to its shared memory
+# An open fails if it coincides with the last close, also on a local disk (OpenLDAP's ITS#10095).
+LMDB_DESTROYS_MUTEXES = (0, 9, 27) <= lmdb.version() < (0, 9, 32)
 
 
 class Sqlite:
@@ -51,7 +53,15 @@ class Sqlite:
 
 class Lmdb:
     def __init__(self, directory):
-        self.db = lmdb.open(f"{directory}/lmdb")
+        deadline = time.monotonic() + (20 if LMDB_DESTROYS_MUTEXES else 0)
+        while True:
+            try:
+                self.db = lmdb.open(f"{directory}/lmdb")
+                return
+            except lmdb.InvalidParameterError:
+                if time.monotonic() >= deadline:
+                    raise
+                time.sleep(0.02)
 
     @staticmethod
     def create(directory):

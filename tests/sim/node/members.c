@@ -66,12 +66,21 @@ void members_read_log(struct disk *disk, uint64_t after, struct buf *out)
         read_segment(disk, names.first[i], after, out);
 }
 
+/* From libuv 1.45 on, an iteration ends with the timers, so the effects of an expiry need another one. */
+static void write_primary_log(struct members *members)
+{
+    struct node_sim *primary = members_primary(members);
+    do
+        node_sim_step(primary);
+    while (aof_writer_has_unwritten(engine_aof_writer(&primary->engine)));
+}
+
 void members_replicate(struct members *members, unsigned nth)
 {
     struct engine *engine = members_engine(members, nth);
     struct buf records = {0};
     struct record record;
-    node_sim_step(members_primary(members)); /* lets the primary write its log */
+    write_primary_log(members);
     members_read_log(members_primary(members)->disk, engine_log_end(engine).index, &records);
     for (size_t at = 0, from = 0; at < records.len;) {
         assert_int_equal(record_read(bytes_make(records.data + at, records.len - at), &record), 0);
@@ -299,7 +308,7 @@ void members_rejoin(struct members *members, unsigned nth)
     while (start != CATCHUP_CONTINUE) {
         struct reload reload = {.prepare = truncate_log};
         struct log_reader *reader;
-        node_sim_step(members_primary(members));
+        write_primary_log(members);
         assert_int_equal(log_reader_open(members_primary(members)->disk, engine_log_end(engine),
                                          engine_log_end(members_engine(members, members->primary)), NULL, &reader,
                                          &start, &reload.end),
