@@ -331,7 +331,8 @@ static void interrupted_request_fails_after_the_grace_period(void **state)
     getattr(42);
     interrupt(unique);
     uint64_t start = uv_now(&loop);
-    uv_run(&loop, UV_RUN_ONCE); /* runs the grace timer */
+    while (fs.deadlines.first) /* the timer may first expire for the previous test's request */
+        uv_run(&loop, UV_RUN_ONCE);
     assert_true(uv_now(&loop) - start >= FS_GRACE_MS - 100);
     assert_int_equal(store.cancelled, -EINTR);
     struct kv_reply reply = failure(-EINTR);
