@@ -70,9 +70,12 @@ void members_read_log(struct disk *disk, uint64_t after, struct buf *out)
 static void write_primary_log(struct members *members)
 {
     struct node_sim *primary = members_primary(members);
-    do
+    enum { STEPS_MAX = 100 };
+    unsigned steps = 0;
+    do {
+        assert_true(++steps < STEPS_MAX);
         node_sim_step(primary);
-    while (aof_writer_has_unwritten(engine_aof_writer(&primary->engine)));
+    } while (aof_writer_has_unwritten(engine_aof_writer(&primary->engine)));
 }
 
 void members_replicate(struct members *members, unsigned nth)
