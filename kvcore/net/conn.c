@@ -343,6 +343,15 @@ bool conn_is_writable(const struct conn *conn)
     return !conn->writing && uv_fileno(&conn->handle, &query.fd) == 0 && poll(&query, 1, 0) != 0;
 }
 
+bool conn_may_discard_output(const struct conn *conn, int error)
+{
+    uv_os_fd_t fd;
+    int unread = 0;
+    if (error == -EPIPE && conn->reading && uv_fileno(&conn->handle, &fd) == 0)
+        ioctl(fd, FIONREAD, &unread);
+    return unread > 0;
+}
+
 static void on_written(uv_write_t *write, int status)
 {
     struct conn *conn = write->data;
@@ -380,7 +389,7 @@ int conn_send(struct conn *conn, struct buf *bytes)
     uv_buf_t rest = uv_buf_init(bytes->data, (unsigned)bytes->len);
     int sent = uv_try_write(&conn->stream, &rest, 1);
     if (sent < 0 && sent != UV_EAGAIN)
-        return sent;
+        return conn_may_discard_output(conn, sent) ? 0 : sent;
     conn->group->writes++;
     conn_count_sent(conn, bytes->len);
     if (sent >= 0 && (size_t)sent == bytes->len)

@@ -30,6 +30,10 @@ static inline bool conn_wants_backlog(const struct conn *conn)
  * rest. Returns 0 or a libuv error. */
 int conn_send(struct conn *conn, struct buf *bytes);
 
+/* Returns whether a failed send must leave the connection open: the peer has closed it, but its last messages are still
+ * in the socket. One may be `bye`, without which its leases and locks would last until they expire. */
+bool conn_may_discard_output(const struct conn *conn, int error);
+
 /* Records that `bytes` have just been passed to the socket. */
 void conn_count_sent(struct conn *conn, size_t bytes);
 

@@ -20,6 +20,8 @@ static void complete_send(struct conn *conn, int result)
     if (result > 0) {
         conn_count_sent(conn, (size_t)result);
         buf_consume(&conn->out, (size_t)result);
+    } else if (conn_may_discard_output(conn, result)) {
+        buf_consume(&conn->out, conn->out.len);
     } else if (result < 0 && result != -EAGAIN && result != -EINTR) {
         conn_close(conn, result);
     }

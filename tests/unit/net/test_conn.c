@@ -571,6 +571,26 @@ static void write_to_a_closed_peer_fails_without_sigpipe(void **state)
     fixture_close(&f);
 }
 
+static void last_message_of_a_closed_peer_is_handled_after_a_failed_write(void **state)
+{
+    (void)state;
+    struct fixture f;
+    struct buf last = {0};
+    fixture_open(&f);
+    add_get(&last);
+    assert_int_equal(write(f.peer, last.data, last.len), last.len);
+    close(f.peer);
+    f.peer = -1;
+
+    assert_int_equal(buf_append(&f.conn.out, "hello", 5), 0);
+    conn_flush(&f.conn);
+    run_loop(&f);
+    assert_int_equal(f.messages, 1);
+    assert_int_equal(f.closes, 1);
+    buf_close(&last);
+    fixture_close(&f);
+}
+
 static void deferred_flushes_are_merged_into_one_write(void **state)
 {
     (void)state;
@@ -777,6 +797,7 @@ int main(void)
         cmocka_unit_test(garbage_closes_the_connection_after_earlier_replies_are_sent),
         cmocka_unit_test(eof_from_the_peer_closes_the_connection),
         cmocka_unit_test(write_to_a_closed_peer_fails_without_sigpipe),
+        cmocka_unit_test(last_message_of_a_closed_peer_is_handled_after_a_failed_write),
         cmocka_unit_test(deferred_flushes_are_merged_into_one_write),
         cmocka_unit_test(connection_can_close_before_a_deferred_flush),
         cmocka_unit_test(cork_holds_replies_and_stops_reading),

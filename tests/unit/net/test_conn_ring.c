@@ -196,6 +196,21 @@ static void failed_send_closes_only_its_connection(void **state)
     expect_replies(f, &f->clients[2]);
 }
 
+static void failed_send_does_not_drop_the_last_request(void **state)
+{
+    struct fixture *f = with_ring(state);
+    send_requests(f, 3, 1);
+    shutdown(f->clients[1].peer, SHUT_RD);
+    for (int i = 0; i < 3; i++) {
+        append_reply(&f->clients[i].conn.out, 0);
+        conn_flush_soon(&f->clients[i].conn);
+    }
+
+    run_loop(f);
+    assert_true(f->clients[1].conn.bytes_in > 0);
+    assert_int_equal(f->clients[1].error, -EPIPE);
+}
+
 static void replies_wait_for_the_log_and_the_cork(void **state)
 {
     struct fixture *f = with_ring(state);
@@ -251,6 +266,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(replies_of_one_iteration_share_system_calls, setup, teardown),
         cmocka_unit_test_setup_teardown(replies_stay_in_order_when_sockets_are_full, setup, teardown),
         cmocka_unit_test_setup_teardown(failed_send_closes_only_its_connection, setup, teardown),
+        cmocka_unit_test_setup_teardown(failed_send_does_not_drop_the_last_request, setup, teardown),
         cmocka_unit_test_setup_teardown(replies_wait_for_the_log_and_the_cork, setup, teardown),
         cmocka_unit_test_setup_teardown(replies_precede_the_close_after_bad_input_or_eof, setup, teardown),
         cmocka_unit_test_setup_teardown(output_for_a_connection_that_is_about_to_resume_is_sent, setup, teardown),
