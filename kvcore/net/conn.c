@@ -347,7 +347,7 @@ bool conn_may_discard_output(const struct conn *conn, int error)
 {
     uv_os_fd_t fd;
     int unread = 0;
-    if (error == -EPIPE && conn->reading && uv_fileno(&conn->handle, &fd) == 0)
+    if ((error == -EPIPE || error == -ECONNRESET) && conn->reading && uv_fileno(&conn->handle, &fd) == 0)
         ioctl(fd, FIONREAD, &unread);
     return unread > 0;
 }

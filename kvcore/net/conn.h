@@ -285,7 +285,7 @@ static inline void conn_reuse_buffer(struct conn *conn)
 int conn_append(struct conn *conn, struct bytes bytes);
 
 /* Sends as much of `out` as the socket accepts now; libuv sends the rest later. Errors are reported through
- * on_close. */
+ * on_close, unless the peer has closed and its last messages are still unread. */
 void conn_flush(struct conn *conn);
 
 /* Schedules a flush before the loop next blocks, for replies that are produced outside a batch. Cheap to call often. */

@@ -27,11 +27,12 @@ static inline bool conn_wants_backlog(const struct conn *conn)
 }
 
 /* Sends the buffer. After a short write, takes ownership of the buffer, sets conn->writing and lets libuv send the
- * rest. Returns 0 or a libuv error. */
+ * rest. Returns 0 or a libuv error, and also 0 if conn_may_discard_output excuses the error. */
 int conn_send(struct conn *conn, struct buf *bytes);
 
 /* Returns whether a failed send must leave the connection open: the peer has closed it, but its last messages are still
- * in the socket. One may be `bye`, without which its leases and locks would last until they expire. */
+ * in the socket. One may be `bye`, without which its leases and locks would last until they expire. A paused
+ * connection closes anyway, because it would not see the end of its input. So does one whose queued write fails. */
 bool conn_may_discard_output(const struct conn *conn, int error);
 
 /* Records that `bytes` have just been passed to the socket. */

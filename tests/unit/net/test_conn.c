@@ -6,6 +6,7 @@
 #include "tests/support/message_random.h"
 
 #include <fcntl.h>
+#include <poll.h>
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -104,20 +105,38 @@ static void run_loop(struct fixture *f)
         uv_run(&f->loop, UV_RUN_NOWAIT);
 }
 
-static void fixture_open(struct fixture *f)
+static void fixture_open_pair(struct fixture *f, const int pair[2])
 {
-    int pair[2];
     memset(f, 0, sizeof *f);
     f->reply_bytes = 10;
     f->reply_data = calloc(1, 2 << 20);
     assert_non_null(f->reply_data);
-    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
     f->peer = pair[1];
     assert_int_equal(uv_loop_init(&f->loop), 0);
     assert_int_equal(conn_group_init(&f->group, &f->loop), 0);
     assert_int_equal(conn_init(&f->conn, &f->group, true, &handler, f), 0);
     assert_int_equal(uv_pipe_open(&f->conn.pipe, pair[0]), 0);
     assert_int_equal(conn_start(&f->conn), 0);
+}
+
+static void fixture_open(struct fixture *f)
+{
+    int pair[2];
+    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
+    fixture_open_pair(f, pair);
+}
+
+static void fixture_open_tcp(struct fixture *f)
+{
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+    socklen_t length = sizeof address;
+    int listener = socket(AF_INET, SOCK_STREAM, 0), peer = socket(AF_INET, SOCK_STREAM, 0);
+    assert_true(bind(listener, (struct sockaddr *)&address, length) == 0 && listen(listener, 1) == 0);
+    assert_int_equal(getsockname(listener, (struct sockaddr *)&address, &length), 0);
+    assert_int_equal(connect(peer, (struct sockaddr *)&address, length), 0);
+
+    fixture_open_pair(f, (int[]){accept(listener, NULL, NULL), peer});
+    close(listener);
 }
 
 static void fixture_close(struct fixture *f)
@@ -571,24 +590,37 @@ static void write_to_a_closed_peer_fails_without_sigpipe(void **state)
     fixture_close(&f);
 }
 
+/* The peer sends a message and closes, and the connection writes before it has read that. */
+static void expect_last_message(struct fixture *f)
+{
+    struct buf last = {0};
+    struct pollfd hangup = {};
+    add_get(&last);
+    assert_int_equal(write(f->peer, last.data, last.len), last.len);
+    close(f->peer);
+    f->peer = -1;
+    assert_true(uv_fileno(&f->conn.handle, &hangup.fd) == 0 && poll(&hangup, 1, 30000) == 1);
+
+    assert_int_equal(buf_append(&f->conn.out, "hello", 5), 0);
+    conn_flush(&f->conn);
+    run_loop(f);
+    assert_int_equal(f->messages, 1);
+    assert_int_equal(f->closes, 1);
+    buf_close(&last);
+    fixture_close(f);
+}
+
 static void last_message_of_a_closed_peer_is_handled_after_a_failed_write(void **state)
 {
     (void)state;
     struct fixture f;
-    struct buf last = {0};
     fixture_open(&f);
-    add_get(&last);
-    assert_int_equal(write(f.peer, last.data, last.len), last.len);
-    close(f.peer);
-    f.peer = -1;
+    expect_last_message(&f);
 
-    assert_int_equal(buf_append(&f.conn.out, "hello", 5), 0);
-    conn_flush(&f.conn);
-    run_loop(&f);
-    assert_int_equal(f.messages, 1);
-    assert_int_equal(f.closes, 1);
-    buf_close(&last);
-    fixture_close(&f);
+    /* This peer resets the connection, as does one that closes with unread input. */
+    fixture_open_tcp(&f);
+    assert_int_equal(setsockopt(f.peer, SOL_SOCKET, SO_LINGER, &(struct linger){1, 0}, sizeof(struct linger)), 0);
+    expect_last_message(&f);
 }
 
 static void deferred_flushes_are_merged_into_one_write(void **state)
