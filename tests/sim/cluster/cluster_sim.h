@@ -68,7 +68,7 @@ enum { LOADING_SEED = 10000000, OUTAGES_PERIOD = 5 };
     X(NEVER_UNPARKS, 2, "a request that waits for a slot is never retried")                                            \
     X(RENAME_OMITS_USER, 69, "the target of a cross-shard rename does not receive the user")                           \
     X(TREE_OMITS_LOCKS, 1260, "a directory reaches another shard without the locks in it")                             \
-    X(TREE_OMITS_FILES, 128, "a directory reaches another shard without its contents")                                 \
+    X(TREE_OMITS_FILES, 240, "a directory reaches another shard without its contents")                                 \
     X(SPREADS_UNGATHERED, 6, "a directory is spread over a range that other shards own")                               \
     X(UNDOES_UNGATHERED, 82, "a spread directory leaves the map while other shards have its names")                    \
     X(SHOWS_ONE_PART, 2, "a mount gets a lease on the attributes of one copy of a spread directory")                   \
@@ -77,15 +77,15 @@ enum { LOADING_SEED = 10000000, OUTAGES_PERIOD = 5 };
     X(SYMLINK_SKIPS_CHECK, 3, "after a symlink, the slot is checked only in the root")                                 \
     X(HOME_OMITS_ATTRS, 322, "the name of a spread directory migrates without its attributes")                         \
     X(EVICTS_IMPORTED, 640, "a target evicts files of the slots that it is importing")                                 \
-    X(EVICTS_FROZEN, 2090, "a source evicts files of frozen slots")                                                    \
-    X(EVICTS_RENAMED, 2709, "a source evicts a file that it is renaming to another shard")                             \
-    X(EVICTS_LOCKED, 513, "a locked file is evicted")                                                                  \
+    X(EVICTS_FROZEN, 2459, "a source evicts files of frozen slots")                                                    \
+    X(EVICTS_RENAMED, 3069, "a source evicts a file that it is renaming to another shard")                             \
+    X(EVICTS_LOCKED, 657, "a locked file is evicted")                                                                  \
     X(IGNORES_POLICY, 92, "a shard evicts any file under noeviction and volatile-ttl")                                 \
-    X(STREAM_OMITS_EVICTION, 720, "a migration does not forward the source's evictions")                               \
+    X(STREAM_OMITS_EVICTION, 729, "a migration does not forward the source's evictions")                               \
     X(EVICTS_WITHOUT_RECALL, 651, "an eviction recalls no lease")                                                      \
     X(TARGET_NEVER_EVICTS, 135, "a full cache rejects an import instead of evicting")                                  \
-    X(TARGET_NEVER_YIELDS, 2766, "a full cache rejects an import after one slice of evictions")                        \
-    X(TARGET_IGNORES_LIMIT, 3, "a full target accepts an import")                                                      \
+    X(TARGET_NEVER_YIELDS, 4008, "a full cache rejects an import after one slice of evictions")                        \
+    X(TARGET_IGNORES_LIMIT, 12, "a full target accepts an import")                                                     \
     X(FULL_TARGET_LOSES_FILE, 46, "a source removes a file that a full target has rejected")                           \
     X(FULL_TARGET_BLOCKS, 46, "a rename that a full target has rejected never ends")                                   \
     X(FORGETS_USER, 17, "a new primary gives a user all permissions")                                                  \
