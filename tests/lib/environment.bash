@@ -25,8 +25,10 @@ export GIT_CONFIG_GLOBAL=/nonexistent/gitconfig GIT_CONFIG_NOSYSTEM=1 GIT_CONFIG
 export GIT_CONFIG_KEY_0=core.excludesFile GIT_CONFIG_VALUE_0=/dev/null
 export GIT_CONFIG_KEY_1=safe.directory GIT_CONFIG_VALUE_1=$KV_TOP
 
-# A proxy cannot reach the tests' servers. A script that downloads restores the caller's list.
+# A proxy cannot reach the tests' servers, and the system's TLS settings are not meant for them. A script that downloads
+# restores both with caller_network.bash.
 export KV_CALLER_NO_PROXY=${no_proxy:-${NO_PROXY:-}} no_proxy='*' NO_PROXY='*'
+export KV_CALLER_OPENSSL_CONF=${OPENSSL_CONF:-} OPENSSL_CONF=$KV_TOP/tests/lib/openssl.cnf
 
 # make exports the flags of its command line, such as --coverage, which do not suit the programs that tests build.
 unset CPPFLAGS CFLAGS LDFLAGS

@@ -59,7 +59,7 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     [ "${KV_WITH_NPM:-}" = yes ] || skip "it fetches a package by npm: set KV_WITH_NPM=yes"
     start_secure
     kv set greeting hello
-    no_proxy=$KV_CALLER_NO_PROXY NO_PROXY=$KV_CALLER_NO_PROXY npm install --silent --prefix "$T" @msgpack/msgpack
+    (. "$KV_TOP/tests/lib/caller_network.bash" && npm install --silent --prefix "$T" @msgpack/msgpack)
     example js 1 >client.mjs
     [ "$(node client.mjs)" = hello ]
 }
