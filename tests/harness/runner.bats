@@ -136,12 +136,16 @@ SAMPLE
 TEST "environment" {
     [ "$(umask) $LANG $PYTHONHASHSEED $no_proxy" = '0022 C.UTF-8 0 *' ]
     [ -z "$LC_ALL$KV_PASSWORD$GIT_DIR$PYTHONOPTIMIZE$(git config --global user.name)" ]
+    [ "$OPENSSL_CONF" -ef tests/lib/openssl.cnf ]
+
+    . tests/lib/caller_network.bash
+    [ "$no_proxy $OPENSSL_CONF" = 'mirror caller.cnf' ]
 }
 SAMPLE
     git config --file .gitconfig user.name Caller
     umask 077
     exits 0 '^1 passed' "${CLEAN[@]}" HOME="$T" LC_ALL=C KV_PASSWORD=x GIT_DIR=x PYTHONOPTIMIZE=1 \
-        tests/run tests/sample.bats
+        no_proxy=mirror OPENSSL_CONF=caller.cnf tests/run tests/sample.bats
 }
 
 @test "a fuzzer runs on each file of its corpus, and fails without a corpus" {
