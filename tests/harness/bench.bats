@@ -1,0 +1,26 @@
+#!/usr/bin/env bats
+# Tests the file that scripts/bench writes with --json. No test runs a benchmark.
+
+load ../lib/common
+load ../lib/expect
+
+# In a new user namespace the caller is not root, so the benchmark skips the part `mount`.
+BENCH=(unshare --user "$KV_TOP/scripts/bench" mount)
+
+setup() {
+    is_long
+    setup_kvfs
+    unshare --user true 2>/dev/null || skip "cannot create a user namespace"
+    cd "$T"
+}
+
+@test "a file that cannot be written is an error" {
+    exits 2 'cannot write .*: Is a directory' "${BENCH[@]}" --json "$T"
+    exits 1 'cannot write /dev/full: No space left' "${BENCH[@]}" --json /dev/full
+}
+
+@test "a run that skips every part leaves no earlier results" {
+    echo earlier >run.json
+    exits 0 'Skipping the parts that need root: mount' "${BENCH[@]}" --json run.json
+    is '[]' cat run.json
+}
