@@ -131,7 +131,7 @@ SAMPLE
     exits 2 "needs the test's file" "${CLEAN[@]}" ONLY=backoff tests/run
 }
 
-@test "the caller's environment does not reach a test" {
+@test "the caller's environment reaches only a test's downloads" {
     write_sample <<'SAMPLE'
 TEST "environment" {
     [ "$(umask) $LANG $PYTHONHASHSEED $no_proxy" = '0022 C.UTF-8 0 *' ]
