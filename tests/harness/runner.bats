@@ -131,7 +131,7 @@ SAMPLE
     exits 2 "needs the test's file" "${CLEAN[@]}" ONLY=backoff tests/run
 }
 
-@test "the caller's environment reaches only a test's downloads" {
+@test "a test ignores the caller's settings, and a download restores those for the network" {
     write_sample <<'SAMPLE'
 TEST "environment" {
     [ "$(umask) $LANG $PYTHONHASHSEED $no_proxy" = '0022 C.UTF-8 0 *' ]
