@@ -87,7 +87,7 @@ wait_until() {
             return 1
         fi
         # Back off, because each attempt starts programs that take CPU time from other tests.
-        if ((++wait_tries < 4)); then sleep 0.02; else sleep 0.1; fi
+        if ((++wait_tries < 4)); then sleep 0.02; elif ((wait_tries < 14)); then sleep 0.1; else sleep 0.2; fi
     done
 }
 
