@@ -10,7 +10,7 @@ BENCH=(unshare --user "$KV_TOP/scripts/bench" mount)
 setup() {
     is_long
     setup_kvfs
-    unshare --user test -x "$KV_TOP/scripts/bench" 2>/dev/null || skip "cannot read the checkout in a user namespace"
+    unshare --user test -x "$KV_TOP/scripts/bench" 2>/dev/null || skip "needs a user namespace that can read the checkout"
     cd "$T"
 }
 
