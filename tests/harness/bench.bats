@@ -24,3 +24,11 @@ setup() {
     exits 0 'Skipping the parts that need root: mount' "${BENCH[@]}" --json run.json
     is '[]' cat run.json
 }
+
+@test "the reader of a FIFO gets the results once" {
+    mkfifo results
+    timeout 20 cat results >received 3>&- &
+    exits 0 '' "${BENCH[@]}" --json results
+    wait $!
+    is '[]' cat received
+}
