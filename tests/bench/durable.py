@@ -43,8 +43,7 @@ class Disk:
 
 def kvcored(runner, workdir, *options):
     process = runner.start(os.path.join(harness.BIN, "kvcored"), "--listen", "127.0.0.1:0", "--dir", workdir, *options)
-    address = process.stdout.readline().split()[-1]
-    return address, process
+    return harness.ready_address(process), process
 
 
 def redis(runner, workdir, *options):

@@ -203,7 +203,7 @@ class Runner:
 
     def kvcored(self, *options, programs=BIN):
         process = self.start(os.path.join(programs, "kvcored"), "--listen", "127.0.0.1:0", *options)
-        return process.stdout.readline().split()[-1], process
+        return ready_address(process), process
 
     def peer(self, *options):
         """Starts Valkey or Redis without persistence, unless the options enable it. Returns the port and process."""
@@ -272,6 +272,15 @@ def is_mounted(path: str) -> bool:
         return os.stat(path).st_dev != os.stat(os.path.dirname(path)).st_dev
     except PermissionError:  # FUSE denies root access to another user's mount
         return True
+
+
+def ready_address(process: subprocess.Popen) -> str:
+    """Waits for a server's first line, and returns the address at its end."""
+    words = process.stdout.readline().split()
+    if not words:
+        command = subprocess.list2cmdline(process.args)
+        raise SystemExit(f"`{command}` exited with status {process.wait()} before it was ready")
+    return words[-1]
 
 
 def end(process):

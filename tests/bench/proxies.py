@@ -32,7 +32,7 @@ class Comparison(NamedTuple):
 
 def kvproxy(runner: Runner, *args: str) -> tuple[str, subprocess.Popen]:
     process = runner.start(os.path.join(harness.BIN, "kvproxy"), "--listen", "127.0.0.1:0", *args)
-    return process.stdout.readline().split()[-1], process
+    return harness.ready_address(process), process
 
 
 def start_node(runner: Runner) -> Server:

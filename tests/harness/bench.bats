@@ -17,6 +17,12 @@ setup() {
 @test "a file that cannot be written is an error" {
     exits 2 'cannot write .*: Is a directory' "${BENCH[@]}" --json "$T"
     exits 1 'cannot write /dev/full: No space left' "${BENCH[@]}" --json /dev/full
+    grep -x '0 of 0 reached' last.out
+}
+
+@test "a FIFO that cannot be written is an error at the start" {
+    mkfifo -m 400 results
+    exits 2 'cannot write results: Permission denied' "${BENCH[@]}" --json results
 }
 
 @test "a run that skips every part leaves no earlier results" {
@@ -30,5 +36,13 @@ setup() {
     timeout 20 cat results >received 3>&- &
     exits 0 '' "${BENCH[@]}" --json results
     wait $!
+    is '[]' cat received
+}
+
+@test "a pipe gets the results once, after a part whose server does not start" {
+    mkdir bin
+    ln -s /bin/false bin/kvcored
+    KV_BIN=$T/bin exits 1 'The part store failed: .* status 1 before it was ready' \
+        bash -o pipefail -c '"$@" 4>&1 >&2 | cat >received' bash "$KV_TOP/scripts/bench" store --json /dev/fd/4
     is '[]' cat received
 }
