@@ -276,10 +276,10 @@ def is_mounted(path: str) -> bool:
 
 def ready_address(process: subprocess.Popen) -> str:
     """Waits for a server's first line, and returns the address at its end."""
+    assert process.stdout
     words = process.stdout.readline().split()
     if not words:
-        command = subprocess.list2cmdline(process.args)
-        raise SystemExit(f"`{command}` exited with status {process.wait()} before it was ready")
+        raise SystemExit(f"a server exited with status {process.wait()} before it was ready: {process.args!r}")
     return words[-1]
 
 
