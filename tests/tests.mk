@@ -110,7 +110,8 @@ check:
 	@$(RUN_TESTS)
 
 # -O0 keeps the build short, but the random tests spend most of their time in TREE_SOURCES. tests/run replays the corpus
-# of each fuzzer. The first command checks the sources that `make fuzz` compiles differently.
+# of each fuzzer. The first command checks the sources that `make fuzz` compiles differently. lld links a test in a fifth
+# of the time.
 TREE_SOURCES := $(addprefix kvcore/,base/% containers/% tree/% persist/snapshot/% store/exec/%)
 CLANG_TESTS := $(filter $(foreach part,tree store server fsd,$(BUILD)/tests/unit/$(part)/%),$(UNIT_TESTS)) $(FUZZERS)
 # This test alone would take a quarter of the time. Other tests of entries run the same code.
@@ -119,7 +120,7 @@ check-clang: | packages
 	@$(CLANG) -fsyntax-only -std=c23 -D_GNU_SOURCE -I. $(FUZZ_DEFINES) $(CORE_CFLAGS) $(FUSE_CFLAGS) \
 		$$(grep -rlw --include='*.c' SLOTS kvcore replica sentinel fsd tests/fuzz tests/support tests/sim)
 	@$(MAKE) --no-print-directory BUILD=build/clang CC=$(CLANG) CFLAGS='-O0 -g1' TREE_CFLAGS=-O1 SAN=address,undefined \
-		TESTS='$(call tests_in,build/clang,$(or $(TESTS),$(CLANG_TESTS)))' check
+		LDFLAGS=-fuse-ld=lld TESTS='$(call tests_in,build/clang,$(or $(TESTS),$(CLANG_TESTS)))' check
 
 coverage:
 	@$(MAKE) --no-print-directory BUILD=build/coverage CFLAGS='-O0 --coverage' \
