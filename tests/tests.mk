@@ -110,8 +110,8 @@ check:
 	@$(RUN_TESTS)
 
 # -O0 keeps the build short, but the random tests spend most of their time in TREE_SOURCES. tests/run replays the corpus
-# of each fuzzer. The first command checks the sources that `make fuzz` compiles differently. lld links a test in a fifth
-# of the time.
+# of each fuzzer. The first command checks the sources that `make fuzz` compiles differently. lld links a test in a
+# fifth of the time.
 TREE_SOURCES := $(addprefix kvcore/,base/% containers/% tree/% persist/snapshot/% store/exec/%)
 CLANG_TESTS := $(filter $(foreach part,tree store server fsd,$(BUILD)/tests/unit/$(part)/%),$(UNIT_TESTS)) $(FUZZERS)
 # This test alone would take a quarter of the time. Other tests of entries run the same code.

@@ -45,10 +45,31 @@ TEST "one" {
 }
 TEST "two" { helper; }
 TEST "three" { true; }
+TEST "four" {
+    true
+    (false)
+}
+TEST "five" {
+    true
+    [[ a == b ]]
+}
+TEST "six" {
+    false || return 1
+    true
+}
+leave() { exit 1; }
+TEST "seven" {
+    true
+    leave
+}
+TEST "eight" {
+    true
+    exit 1
+}
 SAMPLE
-    exits 1 '^0 passed, 3 failed$' "${CLEAN[@]}" tests/run tests/sample.bats
-    grep 'sample.bats, line 8)' last.out
+    exits 1 '^0 passed, 8 failed$' "${CLEAN[@]}" tests/run tests/sample.bats
     grep 'helper.*sample.bats, line 4,' last.out
+    is '8 4 11 2 15 19 22 28 32' sh -c "sed -n 's/.*sample.bats, line \([0-9]*\).*/\1/p' last.out | xargs"
 }
 
 @test "without LONG, a long test is reported as skipped and does not start" {

@@ -40,19 +40,25 @@ setup() { setup_kvfs; }
 
 teardown() { teardown_kvfs; }
 
-# bats records a stack trace before every command, which costs more CPU time than most tests do. It prints only the
-# trace of a failure, so record one only after a nonzero status, and before a return or exit. bats prints either its
-# last trace or the one before, hence the two calls.
-trace_only_failures() {
+# bats records a stack trace before every command, which costs more CPU time than most tests do. Without functrace, it
+# does so only in the bodies of setup, the test and teardown. The ERR trap adds the line of a command that fails in a
+# helper. If a helper returns an error, exits the shell or fails in teardown, the trace has only the line of its call.
+# shellcheck disable=SC2064 # the variables are expanded now
+trace_only_test_bodies() {
     [[ -v BATS_DEBUG_EXCLUDE_PATHS && ${BATS_TRACE_LEVEL:-0} == 0 ]] || return 0
-    declare -F bats_debug_trap >/dev/null || return 0
+    declare -F bats_debug_trap bats_error_trap bats_teardown_trap >/dev/null || return 0
     local record='bats_debug_trap "$BASH_SOURCE"'
-    # shellcheck disable=SC2064 # $record is expanded now
-    trap "case \$?\$BASH_COMMAND in [1-9]* | '0return '[!0]* | '0exit '*) $record; $record ;; esac" DEBUG
+    # bats prints either its last trace or the one before.
+    local copy='BATS_DEBUG_LASTLAST_STACK_TRACE=("${BATS_DEBUG_LAST_STACK_TRACE[@]}")'
+    set +o functrace
+    declare -ft bats_teardown_trap teardown
+    # Neither the commands of another trap, which are on line 1, nor those after a failure may replace the trace.
+    trap "[[ \$LINENO == 1 || \$BATS_ERROR_STATUS ]] || { $record; $copy; }" DEBUG
+    trap "bats_error_trap; [[ \$FUNCNAME == \"\$BATS_TEST_NAME\" ]] || $record" ERR
 }
 
 setup_kvfs() {
-    trace_only_failures
+    trace_only_test_bodies
     T=$BATS_TEST_TMPDIR
     export KV_TEST_ONE=$T PATH=$KV_BIN:$PATH GIT_CONFIG_GLOBAL=$T/.gitconfig
     export KV_ADDRESS_CACHE=$T/address-cache
@@ -80,14 +86,20 @@ skip_in() { [[ ,${KV_SETTING:-}, != *,$1,* ]] || skip "$2"; }
 
 # wait_until COMMAND...: retries COMMAND until it succeeds. Fails after WAIT_S seconds (default 30).
 wait_until() {
-    local deadline=$((SECONDS + ${WAIT_S:-30})) wait_tries=0
+    local deadline=$((SECONDS + ${WAIT_S:-30})) wait_tries=0 wait_s
     until "$@"; do
         if [ $SECONDS -ge $deadline ]; then
             echo "timed out after ${WAIT_S:-30} s waiting for: $*"
             return 1
         fi
         # Back off, because each attempt starts programs that take CPU time from other tests.
-        if ((++wait_tries < 4)); then sleep 0.02; elif ((wait_tries < 14)); then sleep 0.1; else sleep 0.2; fi
+        if ((++wait_tries < 4)); then wait_s=0.02; elif ((wait_tries < 14)); then wait_s=0.1; else wait_s=0.2; fi
+        # Unlike sleep, a read that times out starts no process. tests/run-one creates the FIFO.
+        if [ -p "${KV_TEST_FOLDER:-}/empty-fifo" ]; then
+            read -rt $wait_s _ <>"$KV_TEST_FOLDER/empty-fifo" || true
+        else
+            sleep $wait_s
+        fi
     done
 }
 

@@ -2,17 +2,18 @@
 
 # reserve_ports ADDRESS [COUNT]: prints free ports of this IPv4 address, one per line. Each is left with a connection in
 # TIME_WAIT. For a minute, the kernel therefore assigns the port to no other test, but a server can bind it with
-# SO_REUSEADDR. Perl starts several times faster than Python.
+# SO_REUSEADDR. Perl starts several times faster than Python, but only without its module Socket. The numbers are
+# AF_INET (2), SOCK_STREAM (1), SOL_SOCKET (1) and SO_REUSEADDR (2), as on x86-64 and arm64.
 reserve_ports() {
-    perl -MSocket -le 'for (1 .. $ARGV[1]) {
+    perl -le 'for (1 .. $ARGV[1]) {
         my ($listener, $client, $accepted);
-        socket($_, AF_INET, SOCK_STREAM, 0) or die "socket: $!" for $listener, $client;
-        setsockopt($listener, SOL_SOCKET, SO_REUSEADDR, 1)
-            && bind($listener, pack_sockaddr_in(0, inet_aton($ARGV[0]))) && listen($listener, 1)
+        socket($_, 2, 1, 0) or die "socket: $!" for $listener, $client;
+        setsockopt($listener, 1, 2, 1)
+            && bind($listener, pack("S n C4 x8", 2, 0, split(/[.]/, $ARGV[0]))) && listen($listener, 1)
             && connect($client, getsockname $listener) && accept($accepted, $listener)
             or die "cannot reserve a port of $ARGV[0]: $!";
         close $accepted;
-        print +(unpack_sockaddr_in(getsockname $listener))[0];
+        print unpack("x2 n", getsockname $listener);
     }' "$1" "${2:-1}"
 }
 

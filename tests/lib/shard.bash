@@ -22,7 +22,7 @@ setup_nodes() {
     NODE_ARGUMENTS=()
     # `on` is a script rather than a function, so that `exits`, `is` and `timeout` can run it.
     mkdir "$T/bin"
-    printf '#!/bin/sh\nat=$(cat "%s/$1.address") && shift && exec kv -s "kv://$at" "$@"\n' "$T" >"$T/bin/on"
+    printf '#!/bin/sh\nread -r at <"%s/$1.address" && shift && exec kv -s "kv://$at" "$@"\n' "$T" >"$T/bin/on"
     chmod +x "$T/bin/on"
     PATH=$T/bin:$PATH
 }
@@ -88,7 +88,10 @@ node_is_ready() {
     [[ ${lines[*]} == *' ready: '* ]]
 }
 
-address_of() { cat "$T/$1.address"; }
+address_of() {
+    local address
+    read -r address <"$T/$1.address" && echo "$address"
+}
 
 # stop_node NAME sends SIGTERM, and kill_node NAME sends SIGKILL. Both wait for the node to exit.
 stop_node() { end_node TERM "$1"; }
@@ -108,18 +111,20 @@ end_node() {
     return $status
 }
 
-# member_field NODE MEMBER COLUMN: runs `kv replicas` on NODE, and prints that column of MEMBER's row.
+# member_field NODE MEMBER COLUMN...: runs `kv replicas` on NODE, and prints those columns of MEMBER's row.
 member_field() {
-    on "$1" replicas 2>/dev/null | awk -v address="$(address_of "$2")" -v column="$3" '
-        NR == 1 { for (i = 1; i <= NF; i++) if ($i == column) at = i }
-        NR > 1 && $2 == address { print $at }'
+    on "$1" replicas 2>/dev/null | awk -v address="$(address_of "$2")" -v columns="${*:3}" '
+        NR == 1 { count = split(columns, wanted, " "); for (i = 1; i <= NF; i++) at[$i] = i }
+        NR > 1 && $2 == address {
+            for (i = 1; i <= count; i++) printf "%s%s", $at[wanted[i]], (i < count ? " " : "\n")
+        }'
 }
 
 # in_sync PRIMARY NAME...: succeeds if the primary and each replica agree that the replica is in sync.
 in_sync() {
     local primary=$1 name
     for name in "${@:2}"; do
-        [ "$(member_field "$primary" "$name" STATE)" = following ] && [ "$(member_field "$primary" "$name" IN_SYNC)" = yes ] || return 1
+        [ "$(member_field "$primary" "$name" STATE IN_SYNC)" = 'following yes' ] || return 1
         [ "$(member_field "$name" "$name" IN_SYNC)" = yes ] || return 1
     done
 }

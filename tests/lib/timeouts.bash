@@ -13,7 +13,9 @@ tolerate_stalls() { export KV_TEST_REPLICA_TIMEOUT=${1:-5s} KV_TEST_DOWN_AFTER=$
 use_product_timeouts() { unset KV_TEST_REPLICA_TIMEOUT KV_TEST_DOWN_AFTER; }
 
 # set_timeout_options: sets the array TIMEOUT_OPTIONS for the kvcored in KV_BIN.
-set_timeout_options() { read -ra TIMEOUT_OPTIONS < <("$KV_TOP/tests/lib/timeout-options" "$KV_BIN/kvcored"); }
+set_timeout_options() {
+    read -ra TIMEOUT_OPTIONS < <(BUILT_BIN=${BUILT_BIN:-} "$KV_TOP/tests/lib/timeout-options" "$KV_BIN/kvcored")
+}
 
 # down_after_line: prints the setting for a sentinel's monitor section. A later line overrides it.
 down_after_line() { echo "${KV_TEST_DOWN_AFTER:+down-after = $KV_TEST_DOWN_AFTER}"; }
