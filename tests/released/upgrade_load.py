@@ -5,7 +5,7 @@
 For each top-level NAME, the old and the new `kv` and the mount each append numbered lines to a file of their own. After
 each write, another of the three reads the file, and must see exactly the lines so far. DIRECTORY/rounds has the number
 of rounds that the slowest writer has completed. The load ends when DIRECTORY/stop exists, or at the first error.
-Each writer pauses for $LOAD_PAUSE_S seconds after a round.
+Each writer pauses for $LOAD_PAUSE_S seconds for each NAME after a round.
 """
 import os
 import pathlib
@@ -63,7 +63,7 @@ def main(directory, store, old_kv, new_kv, mount, *names):
                 seen = clients[(nth + 1) % len(clients)].read(f"{name}/{nth}")
                 assert seen == lines(rounds[nth] + 1), f"{name}/{nth} in round {rounds[nth]} ends with {seen[-30:]!r}"
             rounds[nth] += 1
-            time.sleep(float(os.environ.get("LOAD_PAUSE_S", 0)))
+            time.sleep(len(names) * float(os.environ.get("LOAD_PAUSE_S", 0)))
 
     with ThreadPoolExecutor() as pool:
         writers = [pool.submit(write, nth) for nth in range(len(clients))]
