@@ -51,7 +51,8 @@ trace_only_test_bodies() {
     # bats prints either its last trace or the one before.
     local copy='BATS_DEBUG_LASTLAST_STACK_TRACE=("${BATS_DEBUG_LAST_STACK_TRACE[@]}")'
     set +o functrace
-    declare -ft bats_teardown_trap teardown
+    # bats 1.8 calls setup from the test's function, but 1.11 enters that function afterwards.
+    declare -ft bats_teardown_trap teardown ${BATS_TEST_NAME:+"$BATS_TEST_NAME"}
     # Neither the commands of another trap, which are on line 1, nor those after a failure may replace the trace.
     trap "[[ \$LINENO == 1 || \$BATS_ERROR_STATUS ]] || { $record; $copy; }" DEBUG
     trap "bats_error_trap; [[ \$FUNCNAME == \"\$BATS_TEST_NAME\" ]] || $record" ERR
