@@ -162,7 +162,7 @@ static const struct kv_request *add_conditions(struct fs_call *call, const struc
     struct stat file = attr ? attr_to_stat(attr, &call->fs->view) : (struct stat){0};
     bool chowns = request->options & (KV_OPT_UID | KV_OPT_GID);
     bool capable = caller_has_cap_for(caller, chowns ? CAP_CHOWN : CAP_FOWNER, &file);
-    request->options &= ~(uint64_t)KV_OPT_IF_OWNER;
+    request->options &= ~KV_OPT_IF_OWNER;
     if (!capable || attr)
         require_owner(call->fs, capable ? attr->uid : caller->uid, request);
     if (kv_op_info(request->op)->options & KV_OPT_GROUPS && !call->fs->view.has_gid &&
@@ -190,8 +190,7 @@ static const struct kv_request *adopt_kernel_check(struct fs_call *call)
     struct kv_request *request = &call->saved_request;
     struct kernel_owner checked = lookup_counts_owner(&call->fs->inodes, request->inode.id);
     uint32_t group = htole32(checked.gid);
-    if (request->op == KV_OP_SETATTR &&
-        !(request->options & ~(uint64_t)(KV_OPT_DROP_SETID | KV_OPT_IF_OWNER | KV_OPT_GROUPS)))
+    if (request->op == KV_OP_SETATTR && !(request->options & ~(KV_OPT_DROP_SETID | KV_OPT_IF_OWNER | KV_OPT_GROUPS)))
         return request;
     if (request->options & KV_OPT_IF_OWNER && checked.uid != KERNEL_OWNER_UNKNOWN)
         request->if_owner = checked.uid;

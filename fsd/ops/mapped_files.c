@@ -192,7 +192,7 @@ static void mark_if_reset(struct fs *fs, const struct kv_request *lock)
 
     /* Later users request the same shared lock, but only the process that has reset the index holds it exclusively. */
     struct kv_request exclusive = *lock;
-    exclusive.options &= ~(uint64_t)KV_OPT_SHARED;
+    exclusive.options &= ~KV_OPT_SHARED;
     bool is_downgrade = held_locks_covers(&fs->lock_release->held, &exclusive);
     if (is_downgrade)
         mapped_files_mark(fs, lock->inode.id, file_bytes);
@@ -239,7 +239,7 @@ static void log_wait(struct fs_call *call, int64_t now_ms)
 static bool host_has_locks(const struct fs_call *call)
 {
     struct kv_request whole = call->saved_request;
-    whole.options &= ~(uint64_t)KV_OPT_SHARED;
+    whole.options &= ~KV_OPT_SHARED;
     whole.owner = ~whole.owner;
     whole.offset = whole.length = 0;
     return held_locks_conflicts(&call->fs->lock_release->held, &whole);
@@ -273,7 +273,7 @@ static enum lock_turn turn_of(const struct fs_call *call)
 static void set_turn(struct fs_call *call, enum lock_turn turn)
 {
     call->saved_request.mode = turn | (call->saved_request.mode & LOCK_TURN_TRUSTS_MEMORY);
-    call->saved_request.options &= ~(uint64_t)KV_OPT_WAIT;
+    call->saved_request.options &= ~KV_OPT_WAIT;
     if (turn == LOCK_TURN_WAIT || call->req->opcode == FUSE_SETLKW)
         call->saved_request.options |= KV_OPT_WAIT;
 }

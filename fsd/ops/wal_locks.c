@@ -84,7 +84,7 @@ bool wal_step_can_share(const struct fs *fs)
     return has_workers || !wal_locks_needs_worker(fs);
 }
 
-uint64_t wal_locks_option(const struct fs *fs, const struct kv_request *request)
+enum kv_option wal_locks_option(const struct fs *fs, const struct kv_request *request)
 {
     const struct open_inode *inode = open_files_find_inode(&fs->open_files, request->inode.id);
     if (wal_files_is_on_database(request))

@@ -9,7 +9,7 @@
 #include "fsd/state/fs.h"
 
 /* Returns the option that lets a lock request or a test pass the turn at a shared index, or 0. */
-uint64_t wal_locks_option(const struct fs *fs, const struct kv_request *request);
+enum kv_option wal_locks_option(const struct fs *fs, const struct kv_request *request);
 
 /* Returns the shared index whose pages must be written back before the request continues, or 0. */
 uint64_t wal_locks_find_flush(struct fs *fs, const struct kv_request *request);

@@ -84,7 +84,7 @@ static int copy_request(struct fence_call *fence, const struct kv_request *reque
     return 0;
 }
 
-const struct kv_reply *fence_prepare(struct fs_call *call, const struct kv_request *request, uint64_t *options)
+const struct kv_reply *fence_prepare(struct fs_call *call, const struct kv_request *request, enum kv_option *options)
 {
     static const struct kv_reply lost = {.error = KV_LOCKLOST}, no_memory = {.error = -ENOMEM};
     struct fence_call *fence = &call->fence;

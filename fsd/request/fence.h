@@ -34,7 +34,7 @@ void fence_call_close(struct fence_call *fence);
 /* Call this before each request to a server. Returns an error reply if the request must fail. Otherwise returns NULL,
  * may add KV_OPT_LOCKED to *options, and records a lock request as in flight (lock_calls.h). A buffered change has no
  * caller and must not be retried out of order (writeback.h), so only holder_fence_prepare applies to it. */
-const struct kv_reply *fence_prepare(struct fs_call *call, const struct kv_request *request, uint64_t *options);
+const struct kv_reply *fence_prepare(struct fs_call *call, const struct kv_request *request, enum kv_option *options);
 /* Call this for each reply. Returns the request to send again, or NULL if the reply is final. */
 const struct kv_request *fence_retry(struct fs_call *call, const struct kv_reply *reply);
 

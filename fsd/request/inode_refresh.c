@@ -85,7 +85,7 @@ static void start_refresh(struct fs *fs, uint64_t id)
     /* An active writer takes a lease, because its next write would otherwise query the file's capabilities. */
     struct open_inode *opened = open_files_find_inode(&fs->open_files, id);
     bool is_idle = !opened->leased_refreshes && attr_barrier_state(fs->barrier, id)->contents == PART_ABSENT;
-    uint64_t options = is_idle ? KV_OPT_TRAVERSE : 0;
+    enum kv_option options = is_idle ? KV_OPT_TRAVERSE : 0;
     opened->leased_refreshes -= opened->leased_refreshes > 0;
     fs_submit_buffered(call, &(struct kv_request){.op = KV_OP_STAT, .options = options, .inode = kv_ref_id(id)});
 }

@@ -452,7 +452,7 @@ static bool add_rewrite(struct writeback *writeback, const struct kv_request *re
 {
     uint64_t id = request->inode.id;
     return (request->op == KV_OP_WRITE || request->op == KV_OP_APPEND) && !has_space(writeback, request) &&
-           !request->offset && !(request->options & ~(uint64_t)KV_OPT_DROP_SETID) &&
+           !request->offset && !(request->options & ~KV_OPT_DROP_SETID) &&
            write_buffer_holds_truncation(&writeback->buffer, id) && may_buffer(writeback, id) &&
            add_change(writeback, request);
 }

@@ -2,13 +2,13 @@
 #include "kvcore/client/channel_internal.h"
 
 /* Returns `options` if the peer lacks the capability, and otherwise 0. */
-static uint64_t unless_capable(const struct link_session *session, unsigned capability, uint64_t options)
+static enum kv_option unless_capable(const struct link_session *session, unsigned capability, enum kv_option options)
 {
     return session->capabilities & capability ? 0 : options;
 }
 
 /* Returns the options that an older node rejects for this operation alone. */
-static uint64_t unsupported_for_op(const struct link_session *session, enum kv_op op)
+static enum kv_option unsupported_for_op(const struct link_session *session, enum kv_op op)
 {
     switch (op) {
     case KV_OP_STAT:
@@ -29,11 +29,11 @@ static uint64_t unsupported_for_op(const struct link_session *session, enum kv_o
     }
 }
 
-uint64_t channel_unsupported_options(const struct channel *channel, enum kv_op op)
+enum kv_option channel_unsupported_options(const struct channel *channel, enum kv_op op)
 {
     const struct link_machine *machine = &channel->link.machine;
     const struct link_session *session = &machine->session;
-    uint64_t options = unsupported_for_op(session, op);
+    enum kv_option options = unsupported_for_op(session, op);
     options |= unless_capable(session, PEER_TRAVERSE, KV_OPT_TRAVERSE);
     options |= unless_capable(session, PEER_VALUE, KV_OPT_VALUE);
     options |= unless_capable(session, PEER_STATFS_ID, KV_OPT_ID);

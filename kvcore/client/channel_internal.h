@@ -80,7 +80,7 @@ bool write_hold_applies(const struct hash_set *held_ids, const struct pending_re
 int channel_select_stream(struct channel *channel, struct conn *conn, uint32_t stream);
 
 /* Returns the options that the peer would reject: `split` is for a proxy, and an older node lacks the others. */
-uint64_t channel_unsupported_options(const struct channel *channel, enum kv_op op);
+enum kv_option channel_unsupported_options(const struct channel *channel, enum kv_op op);
 
 /* --- channel_announce.c --- */
 

@@ -41,7 +41,7 @@ struct pending_request {
     uint32_t id;
     uint32_t wrap_count; /* number of times that this slot's generation has wrapped */
     uint32_t stream;     /* as in struct kv_call */
-    uint64_t options;
+    enum kv_option options;
     enum kv_op op;
     enum pending_state state;
     bool ending;                /* the call fails with `code` as soon as callbacks may fire */

@@ -253,7 +253,7 @@ static int adapt_request(struct forward *forward, const struct kv_request *reque
     if (is_limited && encode_request(&forward->frame, forward->target.id, request) < 0)
         return -ENOMEM;
     *ret_request = *request;
-    ret_request->options &= ~(uint64_t)KV_OPT_ROUND; /* it extends the client's message ids; the proxy uses its own */
+    ret_request->options &= ~KV_OPT_ROUND; /* it extends the client's message ids; the proxy uses its own */
     if (is_limited)
         ret_request->resp_flags |= reply_limit_flags(2 * forward->target.downstream->reply_estimate_bytes);
     return 0;

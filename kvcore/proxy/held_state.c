@@ -85,7 +85,8 @@ static int64_t resume_ms(const struct held_state *state)
 /* Returns false if the node will reject the request. */
 static bool parse_spec(struct held_state *state, const struct kv_request *request, struct lock_spec *ret_spec)
 {
-    uint64_t options = request->options, length = options & KV_OPT_LENGTH ? request->length : 0;
+    enum kv_option options = request->options;
+    uint64_t length = options & KV_OPT_LENGTH ? request->length : 0;
     struct bytes kind = options & KV_OPT_KIND ? request->name : bytes_of("flock");
     bool is_posix = bytes_equal(kind, bytes_of("posix")), is_ofd = bytes_equal(kind, bytes_of("ofd"));
     *ret_spec = (struct lock_spec){.locker = &state->locker,

@@ -17,7 +17,7 @@ static int encode_hello(struct buf *out, struct reply_target target, const struc
 {
     struct kv_request passed = *hello;
     char password[PASSWORD_BYTES];
-    passed.options &= ~(uint64_t)KV_OPT_HOST;
+    passed.options &= ~KV_OPT_HOST;
     login_fill_hello(downstream_login(target.downstream), &passed, password);
     return encode_request(out, target.id, &passed);
 }

@@ -257,10 +257,10 @@ static const struct {
 };
 
 /* Returns the option with this name among `allowed`, or KV_OPTION_COUNT. */
-static unsigned find_option(uint64_t allowed, struct bytes name)
+static unsigned find_option(enum kv_option allowed, struct bytes name)
 {
     for (; allowed; allowed &= allowed - 1) {
-        unsigned bit = (unsigned)__builtin_ctzll(allowed);
+        unsigned bit = kv_option_first_bit(allowed);
         if (options[bit].len == name.len && memcmp(options[bit].name, name.data, name.len) == 0)
             return bit;
     }
@@ -321,7 +321,7 @@ static int read_options(struct reader *reader, const msgpack_object_map *map)
             return reject(reader->message, -EINVAL, "%s: option '%s' must be %s, not %s", reader->info->name,
                           options[bit].name, option_kind_texts[options[bit].kind], type_name(value));
         bool off = options[bit].kind == OPTION_BOOL && !value->via.boolean;
-        request->options = off ? request->options & ~(1ull << bit) : request->options | 1ull << bit;
+        request->options = off ? request->options & ~KV_OPTION_OF_BIT(bit) : request->options | KV_OPTION_OF_BIT(bit);
     }
     return 0;
 }

@@ -320,14 +320,14 @@ static int read_descendants(struct decoder *decoder, const msgpack_object *parts
     return read_attr(&parts[0], &reply->attr) && read_piece(decoder, &parts[2], reply) ? 0 : -EPROTO;
 }
 
-static enum kv_entry_shape entry_shape(enum kv_op op, uint64_t options)
+static enum kv_entry_shape entry_shape(enum kv_op op, enum kv_option options)
 {
     if (op == KV_OP_READDIR)
         return KV_ENTRY_COOKIE_ATTR;
     return op == KV_OP_LS && options & KV_OPT_LONG ? KV_ENTRY_ATTR : KV_ENTRY_NAME;
 }
 
-int decode_result(struct decoder *decoder, enum kv_op op, uint64_t options, struct kv_reply *ret_reply)
+int decode_result(struct decoder *decoder, enum kv_op op, enum kv_option options, struct kv_reply *ret_reply)
 {
     struct kv_reply *reply = ret_reply;
     const msgpack_object *result = &decoder->result;

@@ -16,8 +16,7 @@ enum {
 static uint64_t max_encoded_bytes(const struct kv_request *request)
 {
     uint64_t bytes = ENVELOPE_BYTES + ARGUMENTS_BYTES + WRITER_HEADER_BYTES;
-    for (uint64_t bits = request->options; bits; bits &= bits - 1)
-        bytes += OPTION_BYTES;
+    bytes += kv_option_count(request->options) * OPTION_BYTES;
     bytes += kv_request_string_bytes(request);
     for (size_t i = 0; i < request->inode_count; i++)
         bytes += REF_BYTES + request->inodes[i].name.len +
@@ -158,9 +157,9 @@ static int encode(struct buf *out, enum message_type type, uint32_t id, const st
             write_argument(&writer, request, *letter);
     }
     if (request->options) {
-        writer_map(&writer, (size_t)__builtin_popcountll(request->options));
-        for (uint64_t bits = request->options; bits; bits &= bits - 1)
-            write_option(&writer, request, (unsigned)__builtin_ctzll(bits));
+        writer_map(&writer, kv_option_count(request->options));
+        for (enum kv_option bits = request->options; bits; bits &= bits - 1)
+            write_option(&writer, request, kv_option_first_bit(bits));
     }
     writer_end(&writer, out);
     return 0;

@@ -91,7 +91,7 @@ size_t message_decode_direct(struct bytes data, struct message *ret_message);
 /* Decodes the result of the response that message_decode has just decoded, as the reply to a request with `op` and
  * `options`. Returns 0, -EPROTO if the result has an unexpected shape, or -ENOMEM. After an error *ret_reply is
  * undefined. */
-int decode_result(struct decoder *decoder, enum kv_op op, uint64_t options, struct kv_reply *ret_reply);
+int decode_result(struct decoder *decoder, enum kv_op op, enum kv_option options, struct kv_reply *ret_reply);
 
 /* Append one message to `out`. Return -ENOMEM, or -E2BIG if the message exceeds MESSAGE_BYTES_MAX. After an error `out`
  * is unchanged. */

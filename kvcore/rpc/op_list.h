@@ -33,12 +33,14 @@
 #define KV_LOCK_OPTIONS    (KV_OPT_KIND | KV_OPT_OWNER | KV_OPT_OFFSET | KV_OPT_LENGTH)
 #define KV_FENCING_OPTIONS (KV_OPT_LOCKED | KV_OPT_RECLAIM | KV_OPT_CHECKED) /* need `fencing` in the reply to hello */
 #define KV_WRITE_OPTIONS   (KV_OPT_DURABILITY | KV_OPT_ROUND)                /* accepted by every write operation */
-/* With this option, a write must not change or end a directory's limit. It shares the bit and the name of `checked`,
- * because the mask of options is full. */
+/* The next three options were released under the names of others, and so share their bits. A new option gets its own
+ * row in KV_OPTION_LIST.
+ *
+ * With this one, a write must not change or end a directory's limit. Its name is `checked`. */
 #define KV_OPT_KEEP_LIMITS KV_OPT_CHECKED
-/* Of `lock` and `getlock`: request.mode is an enum lock_turn. Likewise, it shares the bit and the name of `mode`. */
+/* Of `lock` and `getlock`: request.mode is an enum lock_turn. Its name is `mode`. */
 #define KV_OPT_TURN KV_OPT_MODE
-/* With KV_OPT_TURN: the client follows the rules of kvcore/locks/wal_index.h. Likewise, its name is `checked`. */
+/* With KV_OPT_TURN: the client follows the rules of kvcore/locks/wal_index.h. Its name is `checked`. */
 #define KV_OPT_SHARES_INDEX KV_OPT_CHECKED
 #define KV_TURN_OPTIONS     (KV_OPT_TURN | KV_OPT_SHARES_INDEX)
 

@@ -11,6 +11,7 @@
 #include "kvcore/base/bytes.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/base/popcount.h"
 #include "kvcore/rpc/op_list.h"
 
 #include <sys/stat.h>
@@ -40,14 +41,28 @@ enum kv_option_bit {
         KV_OPTION_COUNT
 };
 
-enum kv_option {
-#define X(symbol, name, type, field) KV_OPT_##symbol = 1ull << KV_OPT_BIT_##symbol,
+#define KV_OPTION_OF_BIT(bit) ((unsigned __int128)1 << (bit))
+
+/* An option, or a set of options. */
+enum kv_option : unsigned __int128 {
+#define X(symbol, name, type, field) KV_OPT_##symbol = KV_OPTION_OF_BIT(KV_OPT_BIT_##symbol),
     KV_OPTION_LIST(X)
 #undef X
 };
 
-static_assert(KV_OPTION_COUNT <= 64, "the options fit a 64-bit mask");
-#define KV_ALL_OPTIONS (UINT64_MAX >> (64 - KV_OPTION_COUNT))
+static_assert(KV_OPTION_COUNT < 128, "each option has a bit");
+#define KV_ALL_OPTIONS (KV_OPTION_OF_BIT(KV_OPTION_COUNT) - 1)
+
+/* Returns the lowest bit of a set that is not empty. */
+static inline enum kv_option_bit kv_option_first_bit(enum kv_option options)
+{
+    return __builtin_ctzg((unsigned __int128)options);
+}
+
+static inline unsigned kv_option_count(enum kv_option options)
+{
+    return options ? popcount((uint64_t)options) + popcount((uint64_t)(options >> 64)) : 0;
+}
 
 enum kv_ref_kind {
     KV_REF_KEY,  /* `name` is a full key; empty for the root */
@@ -91,7 +106,7 @@ struct kv_command {
 
 struct kv_request {
     enum kv_op op;
-    uint64_t options; /* mask of enum kv_option: the options that are present */
+    enum kv_option options; /* those that are present */
     struct kv_ref inode;
     struct kv_ref target;
     const struct kv_ref *inodes; /* the arguments N and P of op_list.h */
@@ -300,7 +315,7 @@ struct kv_reply {
 struct kv_op_info {
     const char *name;
     const char *args;
-    uint64_t options;
+    enum kv_option options;
     uint32_t flags;
     enum kv_reply_kind reply;
 };
@@ -313,7 +328,7 @@ enum kv_op kv_op_from_name(struct bytes name);
 static inline bool kv_op_is_resp(enum kv_op op) { return op == KV_OP_RESP || op == KV_OP_RESP_READ; }
 
 /* Returns whether the reply to this request includes post-op attributes. */
-static inline bool kv_op_has_post_op(enum kv_op op, uint64_t options)
+static inline bool kv_op_has_post_op(enum kv_op op, enum kv_option options)
 {
     return options & KV_OPT_LEASE && kv_op_info(op)->flags & KV_OP_W;
 }

@@ -24,7 +24,7 @@ static inline void login_fill_hello(const struct login *login, struct kv_request
         passwords_current(login->passwords, ret_password);
     else
         memcpy(ret_password, login->password, sizeof login->password);
-    hello->options &= ~(uint64_t)(KV_OPT_USER | KV_OPT_PASSWORD);
+    hello->options &= ~(KV_OPT_USER | KV_OPT_PASSWORD);
     hello->options |= (login->user[0] ? KV_OPT_USER : 0) | (ret_password[0] ? KV_OPT_PASSWORD : 0);
     hello->user = bytes_of(login->user);
     hello->value = bytes_of(ret_password);

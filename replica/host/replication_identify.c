@@ -147,7 +147,7 @@ struct named_command {
     struct conn *conn; /* NULL if the connection has closed */
     uint32_t id;
     enum kv_op op;
-    uint64_t options;
+    enum kv_option options;
     char address[MEMBER_ADDRESS_BYTES];
 };
 

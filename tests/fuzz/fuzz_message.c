@@ -76,7 +76,7 @@ static void round_trip_request(const struct message *message)
 }
 
 static void round_trip_reply(const struct message *message, const struct kv_reply *reply, enum kv_op op,
-                             uint64_t options)
+                             enum kv_option options)
 {
     struct buf first = {0}, second = {0};
     struct message again;
@@ -114,7 +114,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (size == 0)
         return 0;
     enum kv_op op = (enum kv_op)(data[0] % KV_OP_COUNT);
-    uint64_t options = kv_op_info(op)->options;
+    enum kv_option options = kv_op_info(op)->options;
     const char *bytes = (const char *)data + 1;
     struct frame_scan scan = {0};
     struct message message;

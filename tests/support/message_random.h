@@ -114,9 +114,15 @@ static inline void random_argument(struct random_message *random, char letter, s
     }
 }
 
+static inline enum kv_option random_option_set(struct random_message *random)
+{
+    enum kv_option high = rng_next(&random->rng);
+    return high << 64 | rng_next(&random->rng);
+}
+
 static inline void random_options(struct random_message *random, struct kv_request *request)
 {
-    request->options = kv_op_info(request->op)->options & rng_next(&random->rng);
+    request->options = kv_op_info(request->op)->options & random_option_set(random);
     if (rng_below(&random->rng, 2))
         request->options = 0;
 #define FILL_BOOL(field)
@@ -255,7 +261,7 @@ static inline void random_post_op_attrs(struct random_message *random, struct kv
 }
 
 /* Generates a reply of the kind that the server sends for `op` with `options`. One in eight is an error. */
-static inline void random_reply(struct random_message *random, enum kv_op op, uint64_t options,
+static inline void random_reply(struct random_message *random, enum kv_op op, enum kv_option options,
                                 struct kv_reply *ret_reply)
 {
     struct kv_reply reply = {.kind = kv_op_info(op)->reply};

@@ -77,7 +77,7 @@ static struct kv_request make_stat(const struct lock_command *lock)
     return (struct kv_request){.op = KV_OP_STAT, .inode = cli_ref(lock->key), .options = KV_OPT_FOLLOW};
 }
 
-static struct kv_request with_options(struct kv_request request, uint64_t options)
+static struct kv_request with_options(struct kv_request request, enum kv_option options)
 {
     request.options |= options;
     return request;
@@ -602,7 +602,7 @@ static char **parse_arguments(struct lock_command *lock, int argc, char **argv)
         else if (option == 'c')
             shell[2] = optarg;
         else
-            lock->request.options &= ~(uint64_t)KV_OPT_SHARED;
+            lock->request.options &= ~KV_OPT_SHARED;
     if (args.first_literal > 1)
         args_fail(&args, "put -- between the key and the command");
     int first = args.count > 1 && strcmp(args.operands[1], "--") == 0 ? 2 : 1;

@@ -91,9 +91,10 @@ int run_replicas(struct cli *cli, int argc, char **argv)
 /* --- admin commands --- */
 
 /* Parses the command's options and returns them as request options. The operands are left in `args`. */
-static uint64_t read_options(struct args *args, struct cli *cli, int argc, char **argv, const struct option *longs)
+static enum kv_option read_options(struct args *args, struct cli *cli, int argc, char **argv,
+                                   const struct option *longs)
 {
-    uint64_t options = 0;
+    enum kv_option options = 0;
     args_begin(args, cli, argc, argv, "", longs);
     for (int option; (option = args_next(args)) != ARGS_END;)
         options |= option == 's' ? KV_OPT_SUB : KV_OPT_FORCE;
@@ -132,7 +133,7 @@ int run_replicaof(struct cli *cli, int argc, char **argv)
     char address[MEMBER_ADDRESS_BYTES] = "none";
     static const struct option longs[] = {
         {"force", no_argument, NULL, 'f'}, {"sub", no_argument, NULL, 's'}, ARGS_COMMON};
-    uint64_t options = read_options(&args, cli, argc, argv, longs);
+    enum kv_option options = read_options(&args, cli, argc, argv, longs);
     if (args.count == 2 && strcasecmp(args.operands[0], "no") == 0 && strcasecmp(args.operands[1], "one") == 0)
         args_fail(&args, "use `none` instead");
     if (args.count == 2)

@@ -337,7 +337,7 @@ int cli_check(struct cli *cli, const char *key, const struct kv_reply *reply)
     return cli_check_pair(cli, key, NULL, reply);
 }
 
-int cli_stat(struct cli *cli, const char *key, uint64_t options, struct kv_attr *ret_attr)
+int cli_stat(struct cli *cli, const char *key, enum kv_option options, struct kv_attr *ret_attr)
 {
     enum kv_op op = cli->last_op;
     struct kv_request request = {.op = KV_OP_STAT, .inode = cli_ref(key), .options = options};

@@ -85,11 +85,11 @@ struct cli {
     bool json;
     const char *durability; /* level that each write requests; NULL for the server's default */
     uv_loop_t *loop;
-    struct client *client; /* created by the first cli_call */
-    uint32_t shard;        /* shard to which cli_call sends; 0 routes by key (shards.h) */
-    bool is_waiting;       /* inside cli_wait */
-    enum kv_op last_op;    /* operation of the last cli_call */
-    uint64_t last_options; /* options of the last cli_call */
+    struct client *client;       /* created by the first cli_call */
+    uint32_t shard;              /* shard to which cli_call sends; 0 routes by key (shards.h) */
+    bool is_waiting;             /* inside cli_wait */
+    enum kv_op last_op;          /* operation of the last cli_call */
+    enum kv_option last_options; /* options of the last cli_call */
     /* Sets `address`, or checks that `mount` (may be NULL) is in the store that is already selected. With
      * `has_plain_keys`, some keys are not paths. Returns an exit code. See key_args.h. */
     int (*select_store)(struct cli *cli, const struct mount_path *mount, bool has_plain_keys);
@@ -137,7 +137,7 @@ int cli_check_pair(struct cli *cli, const char *key, const char *to, const struc
 
 /* Fetches a key's attributes without changing last_op or printing anything. `options` is KV_OPT_FOLLOW or 0. Returns 0
  * or a negative error. Invalidates the last reply. */
-int cli_stat(struct cli *cli, const char *key, uint64_t options, struct kv_attr *ret_attr);
+int cli_stat(struct cli *cli, const char *key, enum kv_option options, struct kv_attr *ret_attr);
 
 /* Reports the success of a write that has no other output: "true" with --json, otherwise nothing. */
 void cli_print_done(const struct cli *cli);

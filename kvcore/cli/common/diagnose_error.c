@@ -127,7 +127,7 @@ static const char *advice_for_directory(enum kv_op op)
     }
 }
 
-const char *diagnose_error_exdev(const struct slot_map *map, enum kv_op op, uint64_t options, const char *from,
+const char *diagnose_error_exdev(const struct slot_map *map, enum kv_op op, enum kv_option options, const char *from,
                                  const char *to)
 {
     if (slot_map_key_slot(map, bytes_of(from)) == slot_map_key_slot(map, bytes_of(to)))

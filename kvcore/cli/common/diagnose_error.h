@@ -29,7 +29,7 @@ const char *diagnose_error_advice(enum kv_op op, const char *key, int code);
 
 /* Returns advice for EXDEV from a rename or link. Returns NULL if both keys are in the same hash slot, in which case
  * sharding is not the cause. */
-const char *diagnose_error_exdev(const struct slot_map *map, enum kv_op op, uint64_t options, const char *from,
+const char *diagnose_error_exdev(const struct slot_map *map, enum kv_op op, enum kv_option options, const char *from,
                                  const char *to);
 
 #endif

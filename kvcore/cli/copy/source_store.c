@@ -54,8 +54,8 @@ struct source_store {
     uint64_t skipped;        /* id of the directory to skip, or 0 */
     struct dir_level *level; /* the innermost directory; NULL before the start and at the end */
     bool is_started;
-    bool is_cache;         /* see source_cache_new */
-    uint64_t read_options; /* KV_OPT_PEEK or 0 */
+    bool is_cache;               /* see source_cache_new */
+    enum kv_option read_options; /* KV_OPT_PEEK or 0 */
     char path[COPY_PATH_BYTES_MAX + 1];
     struct kv_ref name;  /* refers to the current item by name */
     struct kv_attr attr; /* attributes of the current item */
@@ -104,7 +104,7 @@ static void level_leave(struct source_store *store)
     free(level);
 }
 
-static void prefetch_page(struct dir_level *level, uint64_t read_options)
+static void prefetch_page(struct dir_level *level, enum kv_option read_options)
 {
     const struct kv_entry *entries = level->listing.page.reply.entries;
     for (size_t i = 0; i < level->count; i++) {
@@ -129,7 +129,7 @@ static void prefetch_page(struct dir_level *level, uint64_t read_options)
 }
 
 /* Finds the directory's next entry. Returns 1, 0 at the end, or a negative error. */
-static int level_next(struct dir_level *level, uint64_t read_options, size_t *ret_at)
+static int level_next(struct dir_level *level, enum kv_option read_options, size_t *ret_at)
 {
     for (;;) {
         const struct kv_reply *page = &level->listing.page.reply;

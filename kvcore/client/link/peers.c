@@ -23,7 +23,8 @@ struct peer_call {
     TAILQ_ENTRY(peer_call) list;
     uint32_t id, timeout_ms;
     enum kv_op op;
-    uint64_t options, due_ms;
+    enum kv_option options;
+    uint64_t due_ms;
     uint64_t received; /* peer->received when the call was sent */
     peers_on_reply *on_reply;
     void *user;

@@ -14,7 +14,7 @@ static bool checks_lock(const struct kv_request *request)
 {
     if (request->op == KV_OP_GETXATTR)
         return !request->options && bytes_equal(request->name, bytes_of(XATTR_MAPPED));
-    return request->op == KV_OP_STAT && (request->options & ~(uint64_t)KV_OPT_MAP) == KV_OPT_LOCKED;
+    return request->op == KV_OP_STAT && (request->options & ~KV_OPT_MAP) == KV_OPT_LOCKED;
 }
 
 static bool bypasses_queues(const struct kv_request *request)

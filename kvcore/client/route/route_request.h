@@ -9,7 +9,7 @@
 #include "kvcore/rpc/request.h"
 
 /* Returns whether the request may block indefinitely at a shard. */
-static inline bool route_may_block(enum kv_op op, uint64_t options)
+static inline bool route_may_block(enum kv_op op, enum kv_option options)
 {
     const struct kv_op_info *info = kv_op_info(op);
     return info->flags & KV_OP_T && (options & KV_OPT_WAIT || !(info->options & KV_OPT_WAIT));

@@ -60,7 +60,7 @@ bool events_next(const struct kv_reply *reply, size_t *at, struct event *ret_eve
 void event_continue(struct kv_request *request, const struct event *last, struct buf *cursor)
 {
     cursor->len = 0;
-    request->options &= ~(uint64_t)KV_OPT_CURSOR;
+    request->options &= ~KV_OPT_CURSOR;
     /* If memory runs out, the client still finds the cursor by `history` (recent_cursors.h). */
     if (last->cursor.len && buf_append(cursor, last->cursor.data, last->cursor.len) == 0)
         request->options |= KV_OPT_CURSOR;

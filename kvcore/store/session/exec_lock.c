@@ -47,7 +47,7 @@ static int read_kind(struct exec *exec, enum lock_kind *ret_kind)
 static int read_spec(struct exec *exec, struct lock_spec *ret_spec)
 {
     const struct kv_request *request = exec->request;
-    uint64_t options = request->options;
+    enum kv_option options = request->options;
     struct lock_spec spec = {
         .locker = &exec->session->locker,
         .owner = options & KV_OPT_OWNER ? request->owner : 0,

@@ -631,7 +631,7 @@ static int check_not_migrated(struct exec *exec, const struct watch_query *query
 /* Sets the index after which the reply starts. */
 static int find_since(struct exec *exec, struct watch_query *query)
 {
-    uint64_t given = exec->request->options & (KV_OPT_SINCE | KV_OPT_HISTORY | KV_OPT_MAP);
+    enum kv_option given = exec->request->options & (KV_OPT_SINCE | KV_OPT_HISTORY | KV_OPT_MAP);
     if (exec->request->options & KV_OPT_CURSOR && !(given & KV_OPT_SINCE))
         return kv_reply_fail(exec->reply, -ERANGE,
                              "watch: a cursor is a position among several shards, but this is one node; read the keys "

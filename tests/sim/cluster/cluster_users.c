@@ -184,7 +184,7 @@ static struct kv_request request_for(const struct actor *user, const struct call
                                      repeated(call->number, call->kind == CALL_WRITE ? cells[call->cell].length : 8)};
     static const struct {
         enum kv_op op;
-        uint64_t options;
+        enum kv_option options;
     } forms[CALL_KINDS] = {
         [CALL_SET] = {KV_OP_SET, 0},
         [CALL_WRITE] = {KV_OP_WRITE, 0},

@@ -344,7 +344,7 @@ static void write_is_repeated_for_a_copy_that_a_migration_has_made(void **state)
 }
 
 /* Applies the write at the home, and migrates the directory's name to shard 2 before that shard gets the write. */
-static struct result *write_while_the_name_migrates(uint64_t options)
+static struct result *write_while_the_name_migrates(enum kv_option options)
 {
     start_spread(false, 1, 2);
     struct result *write = submit((struct kv_request){.op = KV_OP_SETATTR, .options = options, .inode = DIR_KEY});
@@ -374,7 +374,7 @@ static void only_the_times_are_repeated_at_a_new_home(void **state)
 }
 
 /* Applies the write at the home. Before shard 2 gets it, the directory becomes ordinary and migrates to shard 3. */
-static struct result *write_while_the_copies_become_one(enum kv_op op, uint64_t options)
+static struct result *write_while_the_copies_become_one(enum kv_op op, enum kv_option options)
 {
     start_spread(false, 1, 2);
     struct result *write = submit((struct kv_request){.op = op, .options = options, .inode = DIR_KEY});

@@ -92,7 +92,7 @@ static bool set_waits(const char *text)
     return waits(&f.client, (struct kv_request){.op = KV_OP_SET, .inode = key(text), .value = bytes_of("v")});
 }
 
-static bool rename_waits(struct session *session, struct kv_ref from, struct kv_ref to, uint64_t options)
+static bool rename_waits(struct session *session, struct kv_ref from, struct kv_ref to, enum kv_option options)
 {
     return waits(session, (struct kv_request){.op = KV_OP_RENAME, .options = options, .inode = from, .target = to});
 }

@@ -411,7 +411,7 @@ static int write_locked(struct session *session, const char *text)
                             .op = KV_OP_WRITE, .options = KV_OPT_LOCKED, .inode = key(text), .value = bytes_of("w")});
 }
 
-static void claim(struct session *session, uint64_t options)
+static void claim(struct session *session, enum kv_option options)
 {
     assert_int_equal(run(session, (struct kv_request){.op = KV_OP_CLAIM, .options = options}), 0);
 }
@@ -478,7 +478,7 @@ static void a_client_that_has_checked_its_locks_reclaims_them_at_a_new_primary(v
     assert_int_equal(write_locked(mount, "b/sub/x"), 0);
 }
 
-static int lock_byte(struct session *session, uint64_t options, uint64_t offset)
+static int lock_byte(struct session *session, enum kv_option options, uint64_t offset)
 {
     return run(session, (struct kv_request){.op = KV_OP_LOCK,
                                             .options = options | KV_OPT_KIND | KV_OPT_OFFSET | KV_OPT_LENGTH,
@@ -661,7 +661,7 @@ static void the_union_with_an_unbounded_scope_is_unbounded(void **state)
 
 enum { TRUSTING_WAIT = LOCK_TURN_WAIT | LOCK_TURN_TRUSTS_MEMORY };
 
-static int set_mapped(const char *value, uint64_t options)
+static int set_mapped(const char *value, enum kv_option options)
 {
     return run(NULL, (struct kv_request){.op = KV_OP_SETXATTR,
                                          .options = options,
@@ -678,7 +678,7 @@ static struct session *mount_of_mapped_file(void)
 }
 
 /* Returns a request for a POSIX lock on one byte of a/x. */
-static struct kv_request turn_request(uint32_t mode, uint64_t options, uint64_t offset)
+static struct kv_request turn_request(uint32_t mode, enum kv_option options, uint64_t offset)
 {
     return (struct kv_request){.op = KV_OP_LOCK,
                                .options = options | KV_OPT_TURN | KV_OPT_KIND | KV_OPT_OFFSET | KV_OPT_LENGTH,
@@ -689,14 +689,14 @@ static struct kv_request turn_request(uint32_t mode, uint64_t options, uint64_t 
                                .length = 1};
 }
 
-static int take_turn(struct session *session, uint32_t mode, uint64_t options, uint64_t offset)
+static int take_turn(struct session *session, uint32_t mode, enum kv_option options, uint64_t offset)
 {
     int rc = run(session, turn_request(mode, options, offset));
     assert_null(f.outcome.deferred);
     return rc;
 }
 
-static struct deferred *await_turn(struct session *session, uint32_t mode, uint64_t options, uint64_t offset)
+static struct deferred *await_turn(struct session *session, uint32_t mode, enum kv_option options, uint64_t offset)
 {
     assert_int_equal(run(session, turn_request(mode, options | KV_OPT_WAIT, offset)), 0);
     assert_non_null(f.outcome.deferred);
@@ -752,7 +752,7 @@ static void turns_end_when_a_user_unmaps_the_file(void **state)
 static void hosts_share_an_index_with_the_magic_unless_a_user_has_mapped_it(void **state)
 {
     (void)state;
-    const uint64_t options = KV_OPT_SHARED | KV_OPT_SHARES_INDEX;
+    const enum kv_option options = KV_OPT_SHARED | KV_OPT_SHARES_INDEX;
     struct session *mount = mount_of_mapped_file();
     assert_int_equal(take_turn(mount, LOCK_TURN_CHECK, options, 128), 0);
     assert_int_equal(take_turn(NULL, LOCK_TURN_CHECK, options, 128), -EBUSY);

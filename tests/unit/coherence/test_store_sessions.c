@@ -650,7 +650,7 @@ static void inode_of_a_cached_reply_is_freed_with_its_session(void **state)
 
 /* --- ending sessions --- */
 
-static int kill_session(struct fixture *f, uint64_t id, uint64_t options)
+static int kill_session(struct fixture *f, uint64_t id, enum kv_option options)
 {
     return run(f, &f->writer, &(struct kv_request){.op = KV_OP_KILL, .options = options, .ticket = id});
 }
@@ -736,7 +736,7 @@ static void invalid_lock_requests_are_rejected(void **state)
 {
     static const struct {
         const char *kind;
-        uint64_t options;
+        enum kv_option options;
         uint32_t mode;
         int error;
     } cases[] = {

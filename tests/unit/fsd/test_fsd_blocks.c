@@ -62,7 +62,7 @@ static struct bytes range_of(uint64_t offset, uint64_t length)
 }
 
 /* Returns whether the read was a hit, whose data it checks. A miss fills the cache. */
-static bool read_file(uint64_t offset, uint64_t length, uint64_t options)
+static bool read_file(uint64_t offset, uint64_t length, enum kv_option options)
 {
     struct kv_request read = {KV_OP_READ, options, .inode = kv_ref_id(attr.id), .offset = offset, .length = length};
     struct kv_reply reply;

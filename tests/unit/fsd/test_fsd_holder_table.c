@@ -138,7 +138,7 @@ static void an_unknown_opener_counts_as_a_hidden_thread(void **state)
     assert_true(holder_table_may_be_opener(&table, HOLDER_FENCED, BESIDE));
 }
 
-static uint64_t changed_id(enum kv_op op, uint64_t options)
+static uint64_t changed_id(enum kv_op op, enum kv_option options)
 {
     const struct kv_request request = {op, options, .inode = kv_ref_id(BESIDE), .target = kv_ref_id(ELSEWHERE)};
     return holder_table_changed_id(&request);

@@ -52,7 +52,7 @@ struct pending_request {
     struct prefetch_sent sent; /* unless is_prefetch is set, only `request` */
     uint64_t index;            /* the log index of the write; 0 if nothing was modified */
     uint64_t locked[2];
-    uint64_t options;
+    enum kv_option options;
     bool is_prefetch;
 };
 
@@ -621,7 +621,7 @@ static uint64_t write_file(uint64_t dir, struct bytes name)
     return id;
 }
 
-static bool is_served(enum kv_op op, struct kv_ref inode, uint64_t options)
+static bool is_served(enum kv_op op, struct kv_ref inode, enum kv_option options)
 {
     const struct kv_request request = {.op = op, .options = options, .inode = inode, .length = 1};
     struct kv_reply reply;

@@ -176,7 +176,7 @@ static void rename_forwards_supported_flags_and_rejects_others(void **state)
     memcpy(body + sizeof rename, "old", 4);
     send_message(FUSE_RENAME2, 8, body, sizeof body, "new");
     assert_int_equal(reply_error(), 0);
-    uint64_t limit_option = geteuid() == 1000 ? 0 : KV_OPT_KEEP_LIMITS; /* the caller has the uid 1000 */
+    enum kv_option limit_option = geteuid() == 1000 ? 0 : KV_OPT_KEEP_LIMITS; /* the caller has the uid 1000 */
     assert_int_equal(store.requests[0].options, KV_OPT_HOLD | KV_OPT_NOREPLACE | limit_option);
     assert_int_equal(store.requests[0].inode.id, 8);
     assert_int_equal(store.requests[0].target.id, 9);
@@ -430,7 +430,7 @@ static void fallocate_supports_only_modes_that_do_not_shift_data(void **state)
     (void)state;
     static const struct {
         uint32_t mode;
-        uint64_t options;
+        enum kv_option options;
     } cases[] = {{0, 0},
                  {FALLOC_FL_KEEP_SIZE, KV_OPT_KEEP_SIZE},
                  {FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, KV_OPT_HOLE},

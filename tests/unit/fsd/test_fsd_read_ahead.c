@@ -17,7 +17,7 @@ enum { BLOCK = 64, MIB = 16 /* blocks */, FILE_BLOCKS = 256 * MIB, FILES = 8, RE
 struct reader {
     struct read_waiter waiter; /* must be first */
     uint64_t id, at, end, length;
-    uint64_t options;
+    enum kv_option options;
     bool is_direct;
     bool is_blocked;
     int piece_error;

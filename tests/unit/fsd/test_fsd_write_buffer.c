@@ -38,7 +38,7 @@ static void resize(struct model_file *file, uint64_t size)
 
 static void execute(struct model_file *file, const struct kv_request *request)
 {
-    uint64_t options = request->options;
+    enum kv_option options = request->options;
     if (options & (KV_OPT_TRUNCATE | KV_OPT_SIZE))
         resize(file, options & KV_OPT_SIZE ? request->size : 0);
     if (request->op != KV_OP_SETATTR) {
@@ -80,8 +80,8 @@ static struct kv_request truncation_of(uint64_t id)
 
 static struct kv_request random_setattr(struct rng *rng, uint64_t id)
 {
-    static const uint64_t options[] = {KV_OPT_MODE,  KV_OPT_UID,       KV_OPT_GID,       KV_OPT_ATIME,
-                                       KV_OPT_MTIME, KV_OPT_ATIME_NOW, KV_OPT_MTIME_NOW, KV_OPT_SIZE};
+    static const enum kv_option options[] = {KV_OPT_MODE,  KV_OPT_UID,       KV_OPT_GID,       KV_OPT_ATIME,
+                                             KV_OPT_MTIME, KV_OPT_ATIME_NOW, KV_OPT_MTIME_NOW, KV_OPT_SIZE};
     uint32_t value = (uint32_t)rng_below(rng, 64);
     return (struct kv_request){.op = KV_OP_SETATTR,
                                .options = options[rng_below(rng, 8)] | options[rng_below(rng, 8)],

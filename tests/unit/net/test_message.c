@@ -82,7 +82,7 @@ static void replies_of_every_operation_round_trip(void **state)
         for (enum kv_op op = 0; op < KV_OP_COUNT; op++) {
             struct kv_reply reply, got;
             struct message message;
-            uint64_t options = kv_op_info(op)->options & random_uint(&random_state);
+            enum kv_option options = kv_op_info(op)->options & random_option_set(&random_state);
             random_reply(&random_state, op, options, &reply);
             out.len = 0;
             assert_int_equal(encode_reply(&out, 77, &reply), 0);
@@ -126,7 +126,7 @@ static unsigned touch_reply(const struct kv_reply *reply)
 }
 
 /* Decodes arbitrary bytes. They must either be rejected, or yield a result whose pointers are all valid. */
-static void decode_untrusted(const char *data, size_t len, enum kv_op op, uint64_t options)
+static void decode_untrusted(const char *data, size_t len, enum kv_op op, enum kv_option options)
 {
     [[maybe_unused]] static volatile unsigned sink;
     struct frame_scan scan = {0};
@@ -146,7 +146,7 @@ static void decode_untrusted(const char *data, size_t len, enum kv_op op, uint64
     }
 }
 
-static void flip_every_bit(struct buf *out, enum kv_op op, uint64_t options)
+static void flip_every_bit(struct buf *out, enum kv_op op, enum kv_option options)
 {
     for (size_t bit = 0; bit < out->len * 8; bit++) {
         out->data[bit / 8] ^= (char)(1 << bit % 8);

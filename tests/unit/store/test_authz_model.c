@@ -61,7 +61,7 @@ static void make_step(struct step *step, const char *key, const char *second)
                                         .value = bytes_of(ANY(targets)),
                                         .name = bytes_of("user.x"),
                                         .length = 3};
-    uint64_t options = KV_OPT_FOLLOW | KV_OPT_PARENTS | KV_OPT_EXCHANGE | KV_OPT_LONG | KV_OPT_LEASE;
+    enum kv_option options = KV_OPT_FOLLOW | KV_OPT_PARENTS | KV_OPT_EXCHANGE | KV_OPT_LONG | KV_OPT_LEASE;
     step->request.options = options & kv_op_info(step->request.op)->options & rng_next(&rng);
 }
 

@@ -80,7 +80,7 @@ static void a_store_that_is_full_of_protected_files_rejects_writes_and_recovers(
 
 /* --- unit --- */
 
-static void write_unit(int unit, uint64_t options)
+static void write_unit(int unit, enum kv_option options)
 {
     DO(MKDIR, key("dir/%d/empty", unit), .options = KV_OPT_PARENTS);
     DO(SYMLINK, key("dir/%d/link", unit), .value = bytes_of("0/file"));

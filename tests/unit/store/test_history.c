@@ -87,7 +87,7 @@ static int run(struct fixture *fixture, const struct kv_request *request)
     return fixture->reply.error;
 }
 
-static int op(struct fixture *fixture, enum kv_op code, const char *key, const char *to, uint64_t options)
+static int op(struct fixture *fixture, enum kv_op code, const char *key, const char *to, enum kv_option options)
 {
     struct kv_ref inode = kv_ref_key(bytes_of(key));
     struct kv_request request = {.op = code, .options = options, .inode = inode, .value = bytes_of("value")};

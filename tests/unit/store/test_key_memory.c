@@ -92,7 +92,7 @@ static void run_redis(const char *command, struct kv_ref ref, const char *argume
 /* The name lengths up to this one put an inode at every distance from the end of its size class. */
 enum { SWEPT_NAME_BYTES = 32 };
 
-static void overwrite_without_memory(struct kv_ref ref, uint64_t options)
+static void overwrite_without_memory(struct kv_ref ref, enum kv_option options)
 {
     const struct bytes value = bytes_of("100");
     DO(SET, ref, .value = value, .options = options, .ttl_ms = 9000);

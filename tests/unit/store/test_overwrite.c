@@ -48,7 +48,8 @@ static void conditions_apply_to_the_old_inode(void **state)
 {
     (void)state;
     const struct kv_ref by_id = {.kind = KV_REF_ID, .id = id_of("dir/file")};
-    uint64_t version = cache.reply.attr.version, options = KV_OPT_REPLACE | KV_OPT_IF_VERSION;
+    uint64_t version = cache.reply.attr.version;
+    enum kv_option options = KV_OPT_REPLACE | KV_OPT_IF_VERSION;
     assert_int_equal(RUN(SET, by_id, .options = KV_OPT_REPLACE), -EINVAL);
     assert_int_equal(RUN(SET, key("dir/file"), .options = KV_OPT_REPLACE | KV_OPT_NX), -EEXIST);
     assert_int_equal(REPLACE("dir", ZEROS(1)), -EISDIR);

@@ -69,7 +69,7 @@ static struct kv_request on_key(enum kv_op op, const char *key)
     return (struct kv_request){.op = op, .inode = kv_ref_key(bytes_of(key))};
 }
 
-static int set(struct fixture *fixture, const char *key, const char *value, uint64_t options)
+static int set(struct fixture *fixture, const char *key, const char *value, enum kv_option options)
 {
     struct kv_request request = on_key(KV_OP_SET, key);
     request.value = bytes_of(value);
@@ -509,7 +509,7 @@ static int write_at(struct fixture *fixture, const char *key, uint64_t offset, s
     return run(fixture, &request);
 }
 
-static int allocate(struct fixture *fixture, const char *key, uint64_t offset, uint64_t length, uint64_t options)
+static int allocate(struct fixture *fixture, const char *key, uint64_t offset, uint64_t length, enum kv_option options)
 {
     struct kv_request request = on_key(KV_OP_FALLOCATE, key);
     request.offset = offset;
@@ -530,7 +530,7 @@ static int64_t copy(struct fixture *fixture, const char *from, uint64_t offset, 
     return run(fixture, &request) < 0 ? fixture->reply.error : (int64_t)fixture->reply.uint;
 }
 
-static int64_t seek(struct fixture *fixture, const char *key, uint64_t offset, uint64_t options)
+static int64_t seek(struct fixture *fixture, const char *key, uint64_t offset, enum kv_option options)
 {
     struct kv_request request = on_key(KV_OP_SEEK, key);
     request.offset = offset;

@@ -64,7 +64,7 @@ static void on_reply(struct deferred *deferred, struct kv_reply *reply)
 }
 
 /* Sends a watch request. Returns whether its reply is deferred. */
-static bool start_watch(struct fixture *fixture, uint32_t number, uint64_t options)
+static bool start_watch(struct fixture *fixture, uint32_t number, enum kv_option options)
 {
     struct kv_ref key = kv_ref_key(bytes_of(fixture->prefixes[number]));
     struct kv_request request = {.op = KV_OP_WATCH,
