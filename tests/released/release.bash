@@ -1,7 +1,7 @@
 # Runs the programs of earlier releases in a test.
 
 # The commit of the newest release. A test that needs an older one is skipped, except in make check-releases.
-PREVIOUS_RELEASE=daaddcf4
+PREVIOUS_RELEASE=ac755b1d
 
 # find_release COMMIT [--mount]: sets OLD_BIN to the directory of the release's programs, or skips the test.
 find_release() {

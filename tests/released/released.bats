@@ -2,9 +2,11 @@
 # Data directories that earlier releases wrote must load completely. COMMIT.tar.xz has directories named kept-STORE, and
 # COMMIT.txt has the output of list.py for each on the release's own mount. The script `make` in this directory creates
 # the stores `log` and `snapshot`. The store `upgraded` was written by each release in turn, up to COMMIT.
+# COMMIT-cache.tar.xz has a cache in `data` and its bucket in `bucket`, and COMMIT-cache.sha256 its files' checksums.
 
 load ../lib/common
 load ../lib/expect
+load ../lib/bucket
 load release
 
 # unpack COMMIT STORE: sets DATA to a copy of the data directory.
@@ -77,7 +79,29 @@ opens_intact() {
     opens_intact 93b7c9a9 upgraded lease/token moved
 }
 
-@test "a store that was upgraded to daaddcf4 loads" { opens_intact daaddcf4 upgraded lease/token moved; }
+@test "a store that was upgraded to daaddcf4 loads" {
+    is_long
+    opens_intact daaddcf4 upgraded lease/token moved
+}
+
+@test "a store that was upgraded to ac755b1d loads" { opens_intact ac755b1d upgraded lease/token moved; }
+
+# serves_cache_of COMMIT [ARGUMENT...]: starts a server on the unpacked cache, and reads each file through a mount.
+serves_cache_of() {
+    start_bucket_server --max-size 1gb "${@:2}"
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    env -C "$T/mnt" sha256sum --quiet --check "$BATS_TEST_DIRNAME/$1-cache.sha256"
+    bucket_field_reaches gets 1
+    umount_kvfs "$T/mnt"
+}
+
+@test "a cache of ac755b1d loads with its bucket, and again from a new snapshot" {
+    tar -C "$T" -xf "$BATS_TEST_DIRNAME/ac755b1d-cache.tar.xz"
+    serves_cache_of ac755b1d --restored=yes
+    kv snapshot --wait
+    stop_server
+    serves_cache_of ac755b1d
+}
 
 @test "a server loads the policies, TTLs and Redis keys of 5609303" {
     unpack 5609303 upgraded

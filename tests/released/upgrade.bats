@@ -155,6 +155,11 @@ upgrade_monitored_shard() {
     upgrade_cluster cache
 }
 
+@test "a cluster of daaddcf4 with a spread directory is upgraded node by node under load" {
+    use_release daaddcf4 --mount
+    upgrade_cluster cache
+}
+
 @test "a cluster of 93b7c9a9 with a spread directory is upgraded node by node under load" {
     use_release 93b7c9a9 --mount
     upgrade_cluster cache
@@ -167,6 +172,11 @@ upgrade_monitored_shard() {
 
 @test "a shard and its sentinels of the previous release are upgraded one by one under load" {
     use_release "$PREVIOUS_RELEASE" --mount
+    upgrade_monitored_shard
+}
+
+@test "a shard and its sentinels of daaddcf4 are upgraded one by one under load" {
+    use_release daaddcf4 --mount
     upgrade_monitored_shard
 }
 
@@ -214,11 +224,12 @@ upgrade_mount() {
 
 has_releases() { is "$1" jq -c '[.[] | select(.mount != "") | .release] | sort' <(kv clients --json); }
 
-@test "kv clients and kv top show which mounts run the previous release" {
-    find_release "$PREVIOUS_RELEASE" --mount
-    local old new
-    old=$("$OLD_BIN/kv" --version | awk 'NR == 1 { print $NF }') new=$(kv --version | awk 'NR == 1 { print $NF }')
-    [ "$old" != 0.5.0 ] || old= # it reports none
+release_of() { "$1/kv" --version | awk 'NR == 1 { print $NF }'; }
+
+# shows_mixed_mounts IN_CLIENTS IN_TOP: the arguments are how the two commands show a mount of the selected release.
+shows_mixed_mounts() {
+    local new
+    new=$(release_of "$KV_BIN")
     start_server
     mkdir "$T/installed"
     ln -s "$KV_BIN/kvfs" "$T/installed/kvfs"
@@ -231,16 +242,32 @@ has_releases() { is "$1" jq -c '[.[] | select(.mount != "") | .release] | sort' 
 
     ln -sf "$OLD_BIN/kvfs" "$T/installed/kvfs"
     upgrade_daemon "$T/mnt"
-    wait_until has_releases "[\"$old\",\"$new\"]"
-    exits 0 "^mixed releases  servers $new  mounts ${old:-0.5.0 or older}, $new" kv top -n 1 -i 100ms
+    wait_until has_releases "[\"$1\",\"$new\"]"
+    exits 0 "^mixed releases  servers $new  mounts $2, $new" kv top -n 1 -i 100ms
     grep 'health ok' "$T/last.out"
     is "$(kv clients | awk 'NR == 1 { $1 = $1; print }')" awk 'NR == 1 { $1 = $1; print }' <("$OLD_BIN/kv" clients)
     umount_all
     stop_server
 }
 
+@test "kv clients and kv top show which mounts run the previous release" {
+    find_release "$PREVIOUS_RELEASE" --mount
+    shows_mixed_mounts "$(release_of "$OLD_BIN")" "$(release_of "$OLD_BIN")"
+}
+
+@test "kv clients and kv top show which mounts run daaddcf4, which reports no release" {
+    find_release daaddcf4 --mount
+    shows_mixed_mounts '' '0.5.0 or older'
+}
+
 @test "a running mount of the previous release is upgraded, and keeps its keeper, locks and open files" {
     use_release "$PREVIOUS_RELEASE" --mount
+    start_node a
+    upgrade_mount "kv://$(address_of a)"
+}
+
+@test "a running mount of daaddcf4 is upgraded, and keeps its keeper, locks and open files" {
+    use_release daaddcf4 --mount
     start_node a
     upgrade_mount "kv://$(address_of a)"
 }
@@ -418,6 +445,11 @@ downgrades_in_place() {
 
 @test "a node is downgraded to the previous release on its data directory" {
     use_release "$PREVIOUS_RELEASE"
+    downgrades_in_place
+}
+
+@test "a node is downgraded to daaddcf4 on its data directory" {
+    use_release daaddcf4
     downgrades_in_place
 }
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
 # The rolling upgrade of a store that an earlier `kv setup` has created, as docs/operating/upgrading.md describes it.
-# Load comes from upgrade_load.py and, for the previous release, from SQLite on two hosts.
+# Load comes from upgrade_load.py and, for 0.5.0 and later, from SQLite on two hosts.
 
 load ../lib/common
 load ../docs/store_hosts
@@ -90,6 +90,16 @@ survives_host_replacement() {
 
 @test "a store from kv setup of the previous release is upgraded host by host under load, and can then replace a host" {
     use_release "$PREVIOUS_RELEASE" --mount
+    start_store f
+    start_sqlite
+    upgrade_store
+    sqlite_continues
+    stop_sqlite
+    survives_host_replacement
+}
+
+@test "a store from kv setup of daaddcf4 is upgraded host by host under load, and can then replace a host" {
+    use_release daaddcf4 --mount
     start_store f
     start_sqlite
     upgrade_store
