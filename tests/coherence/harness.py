@@ -66,12 +66,14 @@ class Mount:
         command += [f"{BIN}/kvfs", "-f", self.address or self.harness.address_as(self.user, self.namespace), self.path]
         command += ["-o", self.harness.mount_options] if self.harness.mount_options else []
         command += self.options
-        if self.namespace:  # not `ip netns exec`, which creates a mount namespace
-            command = ["nsenter", f"--net=/run/netns/{self.namespace.name}"] + command
-        self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=self.harness.log,
+        self.process = subprocess.Popen(self.in_namespace(command), stdin=subprocess.DEVNULL, stderr=self.harness.log,
                                         env={**os.environ, "TMPDIR": self.harness.workdir})
         wait_until(lambda: os.stat(self.path).st_dev != device, f"nothing is mounted at {self.path}")
         self.pid = mount_processes.find_daemon(self.process.pid)
+
+    def in_namespace(self, command):
+        """Avoids `ip netns exec`, which creates a mount namespace."""
+        return ["nsenter", f"--net=/run/netns/{self.namespace.name}", *command] if self.namespace else command
 
     def send_signal(self, number):
         if self.process.poll() is None:
@@ -90,8 +92,9 @@ class Mount:
             os.kill(self.pid, number)
 
     def upgrade(self):
+        command = [*os.environ.get("KV_MOUNT_PREFIX", "").split(), f"{BIN}/kvfs", "--restart", self.path]
         with self.restarting():
-            subprocess.run([*os.environ.get("KV_MOUNT_PREFIX", "").split(), f"{BIN}/kvfs", "--restart", self.path], check=True)
+            subprocess.run(self.in_namespace(command), check=True)
 
     @contextlib.contextmanager
     def restarting(self):
@@ -141,12 +144,12 @@ class Mount:
         return self.earlier_unverified + int(re.search(r"^cache\.unverified\W+(\d+)", self.read_stats(), re.MULTILINE)[1])
 
     def cut(self):
-        shown = subprocess.run(["ss", "-Htnp", "state", "established"], check=True, text=True, stdout=subprocess.PIPE).stdout
+        shown = subprocess.check_output(self.in_namespace(["ss", "-Htnp", "state", "established"]), text=True)
         ours = next((line for line in shown.splitlines() if f"pid={self.pid}," in line), None)
         if ours:
-            port = ours.split()[2].rpartition(":")[2]
-            subprocess.run(["ss", "-K", "sport", "=", port], check=True, stdout=subprocess.DEVNULL,
-                           stderr=subprocess.DEVNULL)  # ss warns about protocols without a matching socket
+            source, destination = ours.split()[2:4]  # another program's connection may have the same source port
+            subprocess.run(self.in_namespace(["ss", "-Kt", "src", source, "dst", destination]), check=True,
+                           stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
     def link(self, state):
         subprocess.run(["ip", "link", "set", self.namespace.ours, state], check=True)
@@ -178,6 +181,11 @@ class Node:
     @property
     def address(self):
         return f"{HOST}:{self.ports[0]}"
+
+    def has_address(self, address):
+        """A node that also listens on the link to a namespace announces that address."""
+        namespace = self.harness.namespace
+        return address == self.address or bool(namespace and address == f"{namespace.here}:{self.ports[1]}")
 
     def start(self):
         harness = self.harness
@@ -295,7 +303,7 @@ class Harness:
         """Returns the serving primary among these nodes, or None."""
         for node in nodes:
             for member in node.members():
-                if member["address"] == node.address and member["role"] == "primary" and member["state"] == "serving":
+                if node.has_address(member["address"]) and member["role"] == "primary" and member["state"] == "serving":
                     return node
         return None
 
