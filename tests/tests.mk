@@ -42,7 +42,7 @@ SOAK_SIMULATOR := $(BUILD)/tests/soak/simulated_mounts
 
 .PHONY: test-programs dev-programs check check-clang coverage coverage-run check-kernel differ coherence stress soak \
 	crash failover cluster-faults simulate check-packages check-containers check-members check-releases check-systemd \
-	bench fuzz fuzz-run
+	mappings bench fuzz fuzz-run
 
 test-programs: all $(UNIT_TESTS) $(COHERENCE_TOOLS) $(REDIS_TOOLS)
 
@@ -63,6 +63,7 @@ help::
 	@echo 'make coherence       check the cache coherence of several mounts and clients (SECONDS=, SEED=, OPTIONS=)'
 	@echo '                     FAULTS="stop cut link server mount crash upgrade" injects faults; USERS=yes adds users'
 	@echo '                     SHARDS=3 REPLICAS=1 LEASE=5 FAULTS="spread move primary": in spread directories'
+	@echo 'make mappings        check that three mounts lose no write to a mapped file (SECONDS=, SEED=, OPTIONS=, FAULTS=all)'
 	@echo 'make stress          run fio, dbench, bonnie++ and stress-ng on mounts (SECONDS=, ON="embedded fio")'
 	@echo 'make soak            run real programs on a full, spread cache, with failovers and migrations (SECONDS=1800)'
 	@echo '                     then kill, freeze and throttle 20 mounts in turn (SECONDS=300); ON=fleet: only that'
@@ -163,6 +164,13 @@ coherence: all
 		$(if $(LEASE),--lease $(LEASE)) $(if $(SHARDS),--shards $(SHARDS)) $(if $(PROXY),--proxy) \
 		$(if $(EMBEDDED),--embedded) $(if $(SUBDIR),--subdir) $(if $(BUCKET),--bucket) \
 		$(if $(USERS),--users) $(if $(OPTIONS),--mount-options '$(OPTIONS)') $(if $(FAULTS),--faults $(FAULTS))
+
+# FAULTS=all injects every fault, and ON="rows mkdir" selects loads. tests/coherence/mappings.py lists both.
+mappings: SECONDS ?= 60
+mappings: all
+	@KV_BIN='$(abspath $(or $(KV_BIN),$(BIN)))' /usr/bin/python3 -B tests/coherence/mappings.py --seconds '$(SECONDS)' \
+		--seed '$(RUN_SEED)' --mount-options '$(OPTIONS)' $(if $(SENTINELS),--sentinels) $(if $(LEASE),--lease $(LEASE)) \
+		$(if $(ON),--loads $(ON)) $(if $(FAULTS),--faults $(FAULTS))
 
 # ON="embedded fio" selects mounts and tools.
 stress: all
@@ -283,7 +291,7 @@ fuzz-run: $(if $(FUZZ_NAMES),$(addprefix $(BUILD)/tests/fuzz/fuzz_,$(FUZZ_NAMES)
 
 # The groups of scripts/install that the goals need.
 TEST_PACKAGE_GROUPS := $(call for_goals,check coverage-run,$(if $(LONG)$(TESTS),test,short)) \
-	$(call for_goals,check-kernel coherence crash differ failover cluster-faults stress soak,test) \
+	$(call for_goals,check-kernel coherence mappings crash differ failover cluster-faults stress soak,test) \
 	$(filter bench stress soak,$(MAKECMDGOALS)) $(call for_goals,fuzz% check-clang,fuzz) $(if $(SAN),san) \
 	$(call for_goals,check coverage-run,$(if $(LONG),long)) $(call for_goals,coverage-run,coverage) \
 	$(call for_goals,check-kernel,kernel) $(call for_goals,check-packages check-containers,packages)
