@@ -63,22 +63,40 @@ void aof_writer_format_error(int error, char *text, size_t text_bytes)
                  error_text(error));
 }
 
-/* Returns the index up to which throttled replies may be sent. A failed log starts no write-back to wait for. */
-static uint64_t unthrottled_index(const struct aof_writer *writer, bool needs_sync)
+static struct log_stages stages_of(const struct aof_writer *writer)
 {
+    struct log_stages log = {.committed = writer->committed,
+                             .committed_synced = writer->committed_synced,
+                             .is_replicated = writer->is_replicated};
     if (!writer->aof)
-        return 0;
+        return log;
 
-    uint64_t written = writer->is_replicated ? writer->committed : aof_written(writer->aof);
-    uint64_t synced = writer->is_replicated ? writer->committed_synced : aof_synced(writer->aof);
-    uint64_t durable = needs_sync ? synced : written;
-    return aof_writer_error(writer) < 0 ? durable : MIN(durable, writer->released_index);
+    log.written = aof_written(writer->aof);
+    log.synced = aof_synced(writer->aof);
+    log.released = writer->released_index;
+    log.has_failed = aof_writer_error(writer) < 0;
+    return log;
+}
+
+static struct commit_queue *queue_of(struct aof_writer *writer, enum durability level)
+{
+    if (durability_is_throttled(level))
+        return durability_needs_sync(level) ? &writer->throttled_synced : &writer->throttled;
+    return durability_needs_sync(level) ? &writer->synced : &writer->replicated;
+}
+
+/* Releases the replies in the queue of this level that are ready. A queue mixes reads with writes, so all of them
+ * follow the stricter rule for writes. */
+static void release_queue(struct aof_writer *writer, enum durability level)
+{
+    const struct log_stages log = stages_of(writer);
+    commit_queue_release(queue_of(writer, level), reply_rule_ready_index(&log, level, false));
 }
 
 static void release_throttled(struct aof_writer *writer)
 {
-    commit_queue_release(&writer->throttled, unthrottled_index(writer, false));
-    commit_queue_release(&writer->throttled_synced, unthrottled_index(writer, true));
+    release_queue(writer, DURABILITY_THROTTLED);
+    release_queue(writer, DURABILITY_THROTTLED_SYNCED);
 }
 
 /* An outbox requeues the replies that are still safe (aof_writer_failure_action). */
@@ -153,7 +171,7 @@ bool aof_writer_can_repair(const struct aof_writer *writer, uint64_t snapshot_in
 void aof_writer_notify_synced(struct aof_writer *writer)
 {
     if (!writer->is_replicated)
-        commit_queue_release(&writer->synced, aof_synced(writer->aof));
+        release_queue(writer, DURABILITY_SYNCED);
     writer->is_reporting_sync = true;
     report_progress(writer);
     writer->is_reporting_sync = false;
@@ -436,21 +454,11 @@ enum backpressure aof_writer_needed_backpressure(const struct aof_writer *writer
 
 enum reply_readiness aof_writer_check_reply(const struct aof_writer *writer, const struct durability_wait *wait)
 {
-    bool synced = durability_needs_sync(wait->level);
     if (wait->index == 0)
-        return REPLY_READY;
-    if (durability_is_throttled(wait->level))
-        return wait->index <= unthrottled_index(writer, synced) ? REPLY_READY : REPLY_AFTER_COMMIT;
-    if (writer->is_replicated)
-        return wait->index <= (synced ? writer->committed_synced : writer->committed) ? REPLY_READY
-                                                                                      : REPLY_AFTER_COMMIT;
+        return REPLY_READY; /* spares most reads the work below */
 
-    /* commit_queue.h explains why reads proceed */
-    if (wait->level == DURABILITY_MEMORY || (wait->is_read && aof_writer_error(writer) < 0))
-        return REPLY_READY;
-    if (synced)
-        return wait->index <= aof_synced(writer->aof) ? REPLY_READY : REPLY_AFTER_COMMIT;
-    return wait->index <= aof_written(writer->aof) ? REPLY_READY : REPLY_AFTER_FLUSH;
+    const struct log_stages log = stages_of(writer);
+    return reply_rule_check(&log, wait);
 }
 
 void aof_writer_enqueue(struct aof_writer *writer, const struct durability_wait *target, struct commit_wait *wait)
@@ -459,12 +467,7 @@ void aof_writer_enqueue(struct aof_writer *writer, const struct durability_wait 
         return;
     wait->index = target->index;
     wait->reads = target->is_read;
-
-    bool synced = durability_needs_sync(target->level);
-    if (durability_is_throttled(target->level))
-        commit_queue_add(synced ? &writer->throttled_synced : &writer->throttled, wait);
-    else
-        commit_queue_add(synced ? &writer->synced : &writer->replicated, wait);
+    commit_queue_add(queue_of(writer, target->level), wait);
 }
 
 void aof_writer_wait(struct aof_writer *writer, const struct durability_wait *target, struct commit_wait *wait)
@@ -477,20 +480,17 @@ void aof_writer_wait(struct aof_writer *writer, const struct durability_wait *ta
 
 enum log_failure_action aof_writer_failure_action(const struct aof_writer *writer, const struct durability_wait *target)
 {
-    uint64_t safe_index = durability_needs_sync(target->level) ? aof_synced(writer->aof) : aof_written(writer->aof);
-    if (target->index <= safe_index)
-        return LOG_FAILURE_KEEP_WAITING;
-    if (!target->is_read)
-        return LOG_FAILURE_SEND_ERROR;
-    return writer->is_replicated ? LOG_FAILURE_KEEP_WAITING : LOG_FAILURE_SEND_REPLY;
+    const struct log_stages log = stages_of(writer);
+    return reply_rule_failure_action(&log, target);
 }
 
 void aof_writer_set_committed(struct aof_writer *writer, uint64_t index, uint64_t synced)
 {
     writer->committed = writer->builder.store->committed = index;
     writer->committed_synced = synced;
-    commit_queue_release(&writer->replicated, index);
-    commit_queue_release(&writer->synced, synced);
+
+    release_queue(writer, DURABILITY_REPLICATED);
+    release_queue(writer, DURABILITY_SYNCED);
     release_throttled(writer);
 }
 
@@ -500,7 +500,7 @@ static void release_replies(struct aof_writer *writer)
     if (!writer->aof)
         return;
     if (aof_writer_flush(writer) == 0)
-        commit_queue_release(&writer->replicated, aof_written(writer->aof));
+        release_queue(writer, DURABILITY_REPLICATED);
     aof_writer_set_backpressure(writer, PRESSURE_FROM_REPLICA, BACKPRESSURE_NONE);
     flush_soon(writer); /* for the throttled replies */
     aof_writer_notify_synced(writer);

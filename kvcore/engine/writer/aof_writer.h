@@ -1,4 +1,4 @@
-/* Writes the store's records to the AOF, and decides when each reply is durable enough to be sent.
+/* Writes the store's records to the AOF, and holds each reply until it is durable enough (reply_rule.h).
  *
  *    record_builder.h ──> one record ──aof_append──> [memory]
  *    once per loop iteration, before replies are sent: aof_write, one write(2)   ──> written
@@ -33,6 +33,7 @@
 #include "kvcore/engine/writer/commit_queue.h"
 #include "kvcore/engine/writer/flow_control.h"
 #include "kvcore/engine/writer/record_builder.h"
+#include "kvcore/engine/writer/reply_rule.h"
 #include "kvcore/persist/aof/aof.h"
 #include "kvcore/store/exec/store.h"
 
@@ -131,12 +132,6 @@ void aof_writer_fail(struct aof_writer *writer, int error);
 /* Sets whether a replica would take over if the log failed. If that ends, a failed log fails its replies. */
 void aof_writer_expect_switchover(struct aof_writer *writer, bool is_expected);
 
-/* When a reply may be sent. */
-enum reply_readiness {
-    REPLY_READY,        /* immediately */
-    REPLY_AFTER_FLUSH,  /* after aof_writer_flush has returned 0 */
-    REPLY_AFTER_COMMIT, /* when its commit queue releases it (aof_writer_wait) */
-};
 /* Returns when the reply that has this durability requirement may be sent. */
 enum reply_readiness aof_writer_check_reply(const struct aof_writer *writer, const struct durability_wait *wait);
 
@@ -145,12 +140,7 @@ enum reply_readiness aof_writer_check_reply(const struct aof_writer *writer, con
  * log is still synced as far as `target` requires. */
 void aof_writer_wait(struct aof_writer *writer, const struct durability_wait *target, struct commit_wait *wait);
 
-/* What to do with a waiting reply when the log fails. */
-enum log_failure_action {
-    LOG_FAILURE_SEND_ERROR,   /* the write may be lost */
-    LOG_FAILURE_SEND_REPLY,   /* the request only read, and a snapshot will save what it saw */
-    LOG_FAILURE_KEEP_WAITING, /* requeue it (aof_writer_enqueue): the replicas may not have the write yet */
-};
+/* Returns what to do with a waiting reply when the log fails. */
 enum log_failure_action aof_writer_failure_action(const struct aof_writer *writer,
                                                   const struct durability_wait *target);
 /* Like aof_writer_wait, but does not trigger a write or sync. */

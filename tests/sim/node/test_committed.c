@@ -1,5 +1,5 @@
-/* Tests that no client sees uncommitted data, in any order of commits, syncs, lost leases, closed connections and
- * step-downs.
+/* Tests that no client sees uncommitted data, in any order of commits, syncs, lost leases, closed connections,
+ * step-downs and backpressure.
  *
  * The test stands in for the shard of a real node: it sets the commit index, and decides whether the primary has its
  * lease. A naive model records each key's version after each write. Every reply must show the state after some
@@ -159,6 +159,12 @@ static void change_lease(void)
         server_lease_restored(f.node.server);
 }
 
+static void set_backpressure(bool is_on)
+{
+    aof_writer_set_backpressure(&f.node.engine.writer, PRESSURE_FROM_REPLICA,
+                                is_on ? BACKPRESSURE_ALL : BACKPRESSURE_NONE);
+}
+
 static void step(struct rng *rng)
 {
     struct actor *user = &f.users[rng_below(rng, CLIENTS)];
@@ -168,6 +174,8 @@ static void step(struct rng *rng)
         commit(rng, false);
     if (rng_below(rng, 3) == 0)
         loop_sim_work(0);
+    if (rng_below(rng, 10) == 0)
+        set_backpressure(rng_below(rng, 3) == 0);
     if (rng_below(rng, 40) == 0)
         change_lease();
     if (rng_below(rng, 60) == 0)
@@ -203,6 +211,7 @@ static void no_client_sees_an_uncommitted_write(void **state)
             step(&rng);
         if (f.leases % 2 == 0)
             change_lease();
+        set_backpressure(false);
         for (int i = 0; i < 5; i++) { /* repairs the log if necessary */
             loop_sim_advance(SNAPSHOTS_RETRY_MS);
             node_sim_run_until_idle(&f.node);
@@ -222,8 +231,91 @@ static void no_client_sees_an_uncommitted_write(void **state)
     assert_true(replies > (uint64_t)seeds * STEPS / 8);
 }
 
+/* --- throttled writes --- */
+
+static int start_primary(void **)
+{
+    memset(&f, 0, sizeof f);
+    loop_sim_begin();
+    node_sim_init(&f.node, 1);
+    node_sim_start(&f.node);
+    promote();
+    client_sim_open(&f.users[0].client, &f.node);
+    return 0;
+}
+
+static int stop_primary(void **)
+{
+    node_sim_stop(&f.node);
+    client_sim_close(&f.users[0].client);
+    node_sim_free(&f.node);
+    return 0;
+}
+
+static bool is_acknowledged(void)
+{
+    node_sim_run_until_idle(&f.node);
+    if (!client_sim_receive(&f.users[0].client))
+        return false;
+    assert_int_equal(f.users[0].client.reply.error, 0);
+    return true;
+}
+
+/* Returns the write's index. */
+static uint64_t send_throttled_write(const char *durability)
+{
+    const struct kv_request request = request_set("key", bytes_of("v"), durability);
+    set_backpressure(true);
+    client_sim_send(&f.users[0].client, &request);
+    assert_false(is_acknowledged());
+    return aof_written(f.node.engine.writer.aof);
+}
+
+static void a_throttled_write_still_waits_for_the_replicas(void **)
+{
+    uint64_t index = send_throttled_write(nullptr);
+
+    set_backpressure(false);
+    aof_writer_set_committed(&f.node.engine.writer, index - 1, 0);
+    assert_false(is_acknowledged());
+
+    aof_writer_set_committed(&f.node.engine.writer, index, 0);
+    assert_true(is_acknowledged());
+}
+
+static void a_throttled_synced_write_still_waits_for_the_syncs_of_the_replicas(void **)
+{
+    uint64_t index = send_throttled_write("synced");
+    assert_int_equal(aof_synced(f.node.engine.writer.aof), index);
+
+    set_backpressure(false);
+    aof_writer_set_committed(&f.node.engine.writer, index, index - 1);
+    assert_false(is_acknowledged());
+
+    aof_writer_set_committed(&f.node.engine.writer, index, index);
+    assert_true(is_acknowledged());
+}
+
+static void a_committed_write_stays_throttled_until_the_backpressure_ends(void **)
+{
+    uint64_t index = send_throttled_write(nullptr);
+
+    aof_writer_set_committed(&f.node.engine.writer, index, 0);
+    assert_false(is_acknowledged());
+
+    set_backpressure(false);
+    assert_true(is_acknowledged());
+}
+
+#define PRIMARY_TEST(name) cmocka_unit_test_setup_teardown(name, start_primary, stop_primary)
+
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(no_client_sees_an_uncommitted_write)};
+    const struct CMUnitTest tests[] = {
+        PRIMARY_TEST(a_throttled_write_still_waits_for_the_replicas),
+        PRIMARY_TEST(a_throttled_synced_write_still_waits_for_the_syncs_of_the_replicas),
+        PRIMARY_TEST(a_committed_write_stays_throttled_until_the_backpressure_ends),
+        cmocka_unit_test(no_client_sees_an_uncommitted_write),
+    };
     return cmocka_run_group_tests_name("committed", tests, node_sim_setup_logging, NULL);
 }
