@@ -329,6 +329,8 @@ $(call test_programs,test_fsd_stalls): EXTRA_LIBS += -Wl,--wrap=uv_queue_work,--
 	-Wl,--wrap=inode_probe_thread_state,--wrap=signals_check_fatal,--wrap=mountinfo_visit_process_dirs
 # Closes the users file at each step of a reload.
 $(call test_programs,test_auth): EXTRA_LIBS += -Wl,--wrap=read
+# Records the syncs, and makes them fail.
+$(call test_programs,test_bucket_dir): EXTRA_LIBS += -Wl,--wrap=fsync,--wrap=fdatasync
 # Replaces the name service.
 $(call test_programs,test_resolver): EXTRA_LIBS += -Wl,--wrap=getaddrinfo
 $(call test_programs,test_etcd): EXTRA_LIBS += $(CURL_LIBS)

@@ -85,6 +85,83 @@ static mode_t mode_of(const char *path)
     return status.st_mode;
 }
 
+/* --- syncs --- */
+
+enum { SYNCS_MAX = 8 };
+
+/* Only put_and_record_syncs records, so the tests that have threads never write to this. */
+static struct sync_log {
+    bool is_recording;
+    unsigned count;
+    unsigned failing;             /* the number of the sync that fails, from 1 on; or 0 */
+    struct stat files[SYNCS_MAX]; /* at the time of each sync */
+} syncs;
+
+int __real_fsync(int fd), __real_fdatasync(int fd);
+int __wrap_fsync(int fd), __wrap_fdatasync(int fd);
+
+static int record_sync(int fd)
+{
+    assert_true(syncs.count < SYNCS_MAX);
+    assert_int_equal(fstat(fd, &syncs.files[syncs.count]), 0);
+    if (++syncs.count != syncs.failing)
+        return 0;
+    errno = EIO;
+    return -1;
+}
+
+int __wrap_fsync(int fd) { return syncs.is_recording ? record_sync(fd) : __real_fsync(fd); }
+int __wrap_fdatasync(int fd) { return syncs.is_recording ? record_sync(fd) : __real_fdatasync(fd); }
+
+static int put_and_record_syncs(const char *name, const char *text, unsigned failing)
+{
+    syncs = (struct sync_log){.is_recording = true, .failing = failing};
+    int rc = bucket->ops->put(bucket, name, bytes_of(text), 0, nullptr);
+    syncs.is_recording = false;
+    return rc;
+}
+
+/* Returns whether the file or directory was synced when it had its present size. */
+static bool was_synced(const char *path)
+{
+    struct stat status;
+    assert_int_equal(stat(path, &status), 0);
+    for (unsigned i = 0; i < syncs.count; i++)
+        if (syncs.files[i].st_ino == status.st_ino && syncs.files[i].st_size == status.st_size)
+            return true;
+    return false;
+}
+
+/* After an upload, the node frees the bytes in memory, and its next snapshot has only the object's id. */
+static void an_upload_syncs_the_object_and_each_new_name(void **)
+{
+    assert_int_equal(put_and_record_syncs(name_of(ID), "hello", 0), 0);
+    assert_true(was_synced(OBJECT));
+    assert_true(was_synced(STORE_DIR "/01"));
+    assert_true(was_synced(STORE_DIR));
+}
+
+static void a_new_or_rewritten_owner_is_synced(void **)
+{
+    assert_int_equal(put_and_record_syncs("owner", "the first", 0), 0);
+    assert_true(was_synced(STORE_DIR "/owner"));
+    assert_true(was_synced(STORE_DIR));
+
+    assert_int_equal(put_and_record_syncs("owner", "second", 0), 0);
+    assert_true(was_synced(STORE_DIR "/owner"));
+}
+
+static void an_upload_fails_if_any_of_its_syncs_fails(void **)
+{
+    assert_int_equal(put_and_record_syncs(name_of(ID), "hello", 0), 0);
+    unsigned sync_count = syncs.count;
+    assert_true(sync_count > 0);
+
+    /* Each upload goes to a new partition, like the first. */
+    for (unsigned failing = 1; failing <= sync_count; failing++)
+        assert_int_equal(put_and_record_syncs(name_of(ID + failing * BUCKET_RUN_IDS), "hello", failing), -EIO);
+}
+
 /* --- the directory --- */
 
 static void an_object_is_a_private_file_that_is_never_replaced(void **state)
@@ -441,6 +518,9 @@ static void fetches_that_hang_stop_neither_uploads_nor_the_shutdown(void **state
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        DIR_TEST(an_upload_syncs_the_object_and_each_new_name),
+        DIR_TEST(a_new_or_rewritten_owner_is_synced),
+        DIR_TEST(an_upload_fails_if_any_of_its_syncs_fails),
         DIR_TEST(an_object_is_a_private_file_that_is_never_replaced),
         DIR_TEST(a_wrong_length_is_damage),
         DIR_TEST(a_missing_store_directory_is_not_a_missing_object),
