@@ -1,5 +1,6 @@
 /* Tests what a cache with a bucket evicts if small or protected files fill its memory. */
 #include "kvcore/engine/memory.h"
+#include "kvcore/locks/wal_index.h"
 #include "kvcore/store/exec/chooser.h"
 #include "tests/support/tier_files.h"
 
@@ -171,6 +172,20 @@ static void the_memory_that_uploads_free_goes_to_the_first_waiting_write(void **
     assert_int_equal(cache.store.stats.evicted, 0);
 }
 
+/* The lock table reads the index's header for each lock, and would take a cold one for an ordinary file. */
+static void an_sqlite_index_stays_in_memory(void **)
+{
+    const struct wal_write magic = wal_index_make_magic();
+    MUST(SET, key("db-shm"), .value = value_of(1, SIZE));
+    MUST(WRITE, key("db-shm"), .offset = magic.offset, .value = magic.data);
+    MUST(SET, key("other-shm"), .value = value_of(1, SIZE));
+
+    push_out();
+    assert_int_equal(cold_bytes("other-shm"), SIZE);
+    assert_int_equal(cold_bytes("db-shm"), 0);
+    assert_int_equal(cache.store.locks.find_index(&cache.store.locks, inode_at("db-shm")->id), LOCK_INDEX_SHARED);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -181,6 +196,7 @@ int main(void)
         TIER_TEST(the_walk_of_a_cold_unit_counts_as_steps_of_the_search),
         TIER_TEST(protected_files_that_block_the_emptying_are_logged_once),
         TIER_TEST(the_memory_that_uploads_free_goes_to_the_first_waiting_write),
+        TIER_TEST(an_sqlite_index_stays_in_memory),
     };
     return cmocka_run_group_tests_name("tier_eviction", tests, NULL, NULL);
 }
