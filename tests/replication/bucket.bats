@@ -195,8 +195,42 @@ has_findings() {
     wait_until has_no_objects
 }
 
+# log_index NAME appended|synced
+log_index() { on "$1" --json info --node persistence | jq -en "input | .persistence.$2_index"; }
+
+has_synced() { [ "$(log_index "$1" synced)" -ge "$2" ]; }
+
 # A power failure could otherwise elect that replica, which would still refer to the object.
 @test "an object is deleted only after each in-sync replica has synced its release" {
+    local name
+    make_slow_disk
+    start_node a "${CACHE[@]}" "${BUCKET[@]}"
+    KV_STORE=kv://$(address_of a)
+    export KV_STORE
+    random_file value 10000
+    for name in removed probe{1..3}; do kv set $name <value; done
+    make_cold
+    bucket_field_is objects 4
+    with_disk b start_node b "${CACHE[@]}" "${BUCKET[@]}" --replica-of "$(address_of a)"
+    wait_until in_sync a b
+
+    # The minimum keeps b in the in-sync set.
+    kv config set min-in-sync 2
+    set_disk b 'hang .aof'
+    kv rm removed
+    wait_until has_synced a "$(log_index a appended)"
+
+    # The end of each fetch runs the collector, which could now delete the object if a's sync were enough.
+    for name in probe{1..3}; do kv get $name | cmp - value; done
+    bucket_field_reaches gets 3
+    [ "$(bucket_objects | wc -l)" = 4 ]
+
+    set_disk b 0
+    wait_until bucket_has_no_garbage
+    bucket_field_is objects 3
+}
+
+@test "uploads stop while the hung disk of an in-sync replica prevents deletions" {
     is_long
     local objects count=0
     make_slow_disk
@@ -209,7 +243,7 @@ has_findings() {
     with_disk b start_node b "${CACHE[@]}" "${BUCKET[@]}" --replica-of "$(address_of a)"
     wait_until in_sync a b
 
-    # The minimum keeps b in the in-sync set. Uploads stop too, or the bucket would grow without limit.
+    # The minimum keeps b in the in-sync set. With uploads, the bucket would grow without limit.
     kv config set min-in-sync 2
     set_disk b 'hang .aof'
     kv rm big
