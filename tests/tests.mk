@@ -322,7 +322,7 @@ $(call test_programs,test_fsd_sent_replies): EXTRA_LIBS += \
 	-Wl,--wrap=inode_probe_thread_state,--wrap=proc_stat_read,--wrap=proc_read_run_time,--wrap=proc_syscall_classify
 $(call test_programs,test_fsd_inherited_names): EXTRA_LIBS += -Wl,--wrap=proc_syscall_classify
 # tests/unit/fsd/server_mount_fixture.h replaces the log and the processes in /proc.
-$(call test_programs,test_fsd_writeback test_fsd_fencing test_fsd_stalls): EXTRA_LIBS += \
+$(call test_programs,test_fsd_writeback test_fsd_fencing test_fsd_stalls test_fsd_lock_mappings): EXTRA_LIBS += \
 	-Wl,--wrap=log_line,--wrap=proc_status_read
 # Replaces the workers, and what /proc shows of threads and mounts.
 $(call test_programs,test_fsd_stalls): EXTRA_LIBS += -Wl,--wrap=uv_queue_work,--wrap=attr_worker_peek \

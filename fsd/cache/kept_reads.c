@@ -52,6 +52,12 @@ void kept_reads_drop(struct kept_reads *kept, uint64_t id)
             drop(&kept->entries[i]);
 }
 
+void kept_reads_expire(struct kept_reads *kept)
+{
+    for (size_t i = 0; kept->added && i < KEPT_READS_MAX; i++)
+        kept->entries[i].until_ms = 0;
+}
+
 void kept_reads_on_attr(struct kept_reads *kept, const struct kv_attr *attr)
 {
     for (struct kept_read *read = kept->entries; kept->added && read < kept->entries + KEPT_READS_MAX; read++)

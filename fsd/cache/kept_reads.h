@@ -38,6 +38,8 @@ int kept_reads_gather(struct buf *all, const struct kv_reply *reply);
 void kept_reads_add(struct kept_reads *kept, struct kept_read read, const struct kv_reply *reply);
 /* Call this when the mount changes the file. */
 void kept_reads_drop(struct kept_reads *kept, uint64_t id);
+/* Keeps all entries from replacing a request to the store. */
+void kept_reads_expire(struct kept_reads *kept);
 /* Call this for all attributes that a program may see. Drops the older values of that size. */
 void kept_reads_on_attr(struct kept_reads *kept, const struct kv_attr *attr);
 

@@ -219,6 +219,12 @@ bool notifier_stop(struct notifier *notifier, void (*on_stopped)(void *user))
     return true;
 }
 
+void notifier_report_drain(struct notifier *notifier)
+{
+    if (notifier->started && !notifier->stopping)
+        uv_async_send(&notifier->wakeup);
+}
+
 bool notifier_is_busy(struct notifier *notifier)
 {
     if (!notifier->started)

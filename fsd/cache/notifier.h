@@ -73,6 +73,9 @@ bool notifier_expire_entry(struct notifier *notifier, uint64_t dir, struct bytes
 /* Queues the notification that matches `change`. It covers no dentry unless `change` has a name. */
 bool notifier_change(struct notifier *notifier, const struct kv_invalidation *change);
 
+/* Has on_drained called once the queue is empty, even if it is empty now. */
+void notifier_report_drain(struct notifier *notifier);
+
 /* Returns whether a notification is queued or being sent. */
 bool notifier_is_busy(struct notifier *notifier);
 

@@ -60,17 +60,20 @@ void lock_release_record_unlock(struct lock_release *release, const struct kv_re
 void lock_release_unlock(struct lock_release *release, const struct kv_request *unlock);
 /* Calls lock_release_unlock for each part of the range of `lock` that its owner is not known to hold. */
 void lock_release_unlock_gaps(struct lock_release *release, const struct kv_request *lock);
-/* Like lock_release_unlock, but also removes the lock from `held` when the request is sent. */
+/* Like lock_release_unlock, but also removes the lock from `held` when the request is sent. Mappings are
+ * written back first (lock_mount.write_back_mappings). */
 void lock_release_end_lock(struct lock_release *release, const struct kv_request *unlock);
 /* Records and sends an unlock that the mount has delayed. */
 void lock_release_resume_unlock(struct lock_release *release, const struct kv_request *unlock);
 
-/* Queues an unlock whose caller has stopped waiting for the notifier, which writes back the file's mappings. */
+/* Queues an unlock for which no caller waits, until mappings are written back and the notifier has drained. */
 void lock_release_defer(struct lock_release *release, const struct kv_request *unlock);
 /* Returns whether the file has such an unlock. A new request must wait for it, or the unlock could end the new lock. */
 bool lock_release_has_deferred(const struct lock_release *release, uint64_t id);
 /* Sends the deferred unlocks. Call this when the notifier has drained, before other requests resume. */
 void lock_release_on_notified(struct lock_release *release);
+/* Sends only the first `bytes` of `deferred`. */
+void lock_release_send_deferred(struct lock_release *release, size_t bytes);
 
 /* Appends the locks and the unfinished unlocks to the journal. */
 void lock_release_save(struct lock_release *release);

@@ -9,6 +9,7 @@
 #include "fsd/leases/recalls.h"
 #include "fsd/locks/lock_release.h"
 #include "fsd/locks/wal_files.h"
+#include "fsd/ops/lock_mappings.h"
 #include "fsd/ops/mapped_files.h"
 #include "fsd/ops/wal_locks.h"
 #include "fsd/request/call.h"
@@ -132,19 +133,63 @@ static const struct kv_request *complete_lock(struct fs_call *call, int rc, cons
 
 static fs_finish finish_lock;
 
-/* If the leases have ended while the stat waited, the store may have given the lock to another host. */
+/* If the leases have ended while a grant waited, the store may have given the lock to another host. */
+static bool may_have_lost_grant(const struct fs_call *call)
+{
+    const struct fs *fs = call->fs;
+    return call->lock.lost_leases != fs->recalls->lost ||
+           (fs->lease.is_held && !cache_lease_has_session(&fs->lease, clock_now_ms()));
+}
+
+static const struct kv_request *abandon_grant(struct fs_call *call, int error)
+{
+    const struct kv_request *request = prepare_attempt(call);
+    call->lock.has_unrecorded_grant = true;
+    int rc = call->waits && call->req->is_interrupted ? -EINTR : error;
+    return rc ? complete_lock(call, rc, NULL) : request;
+}
+
 static const struct kv_request *finish_refresh(struct fs_call *call, const struct kv_reply *reply)
 {
-    struct fs *fs = call->fs;
     call->finish = finish_lock;
-    if (reply->error || call->lock.lost_leases != fs->recalls->lost ||
-        (fs->lease.is_held && !cache_lease_has_session(&fs->lease, clock_now_ms()))) {
-        call->lock.has_unrecorded_grant = true;
-        int rc = call->waits && call->req->is_interrupted ? -EINTR : reply->error;
-        return rc ? complete_lock(call, rc, NULL) : prepare_attempt(call);
-    }
+    if (reply->error || may_have_lost_grant(call))
+        return abandon_grant(call, reply->error);
+
     const struct kv_attr attr = fs_record_attr(call, &reply->attr);
     return complete_lock(call, 0, &attr);
+}
+
+static const struct kv_request *refresh_locked_file(struct fs_call *call)
+{
+    if (inode_refresh_is_current(call->fs, call->id))
+        return complete_lock(call, 0, NULL);
+
+    call->finish = finish_refresh;
+    call->lock.stat = (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(call->id)};
+    return &call->lock.stat;
+}
+
+static const struct kv_request *finish_drop(struct fs_call *call, const struct kv_reply *reply)
+{
+    call->finish = finish_lock;
+    if (call->fs->conn->state != KERNEL_CONN_READY)
+        return abandon_grant(call, -ENOTCONN);
+    if (reply->error || may_have_lost_grant(call))
+        return abandon_grant(call, reply->error);
+
+    (void)prepare_attempt(call);
+    return refresh_locked_file(call);
+}
+
+/* A lock that this host has closed may still be waiting for the write-back of mappings. Returns true if the request,
+ * which has met a conflict, is sent again later. */
+static bool await_deferred_unlock(struct fs_call *call)
+{
+    struct fs *fs = call->fs;
+    if (!lock_release_has_deferred(fs->lock_release, call->id) || fs->notifier->stopping)
+        return false;
+    fs_await_kernel(call, true);
+    return true;
 }
 
 static void note_gap(void *has_gap, const struct kv_request *part, bool is_held)
@@ -168,16 +213,26 @@ static const struct kv_request *finish_lock(struct fs_call *call, const struct k
     int error;
     if (mapped_files_continue_lock(call, reply, &error))
         return prepare_attempt(call);
+    if (error == -EAGAIN && !call->waits && await_deferred_unlock(call))
+        return NULL;
     if (error)
         return complete_lock(call, error, NULL);
+
     lock_calls_record_downgrade(&fs->lock_release->lock_calls, &call->saved_request, &fs->lock_release->held);
-    bool is_current = !fs->recalls || inode_refresh_is_current(fs, call->id);
-    if (is_current || is_conversion(call))
+    if (!fs->recalls)
         return complete_lock(call, 0, NULL);
-    call->finish = finish_refresh;
+    bool needs_refresh = !inode_refresh_is_current(fs, call->id);
+    bool has_other_files = lock_mappings_on_grant(fs, &call->saved_request);
+    if ((!needs_refresh && !has_other_files) || is_conversion(call))
+        return complete_lock(call, 0, NULL);
+
     call->lock.lost_leases = fs->recalls->lost;
-    call->lock.stat = (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(call->id)};
-    return &call->lock.stat;
+    if (!has_other_files || !lock_mappings_drop_stale(fs, call->id))
+        return refresh_locked_file(call);
+    call->finish = finish_drop;
+    call->waits = false; /* the store has no request that a signal could withdraw */
+    fs_await_kernel(call, false);
+    return NULL;
 }
 
 /* Replies to an unlock, or to a lock request that has not been sent. `error` is a positive errno, or 0. */
@@ -303,14 +358,27 @@ static void defer_unlock(struct fs *fs, const struct kv_request *unlock)
     lock_release_defer(fs->lock_release, unlock);
 }
 
+/* Replies if a request cannot continue after its wait for a write-back. Returns whether it has. */
+static bool reply_if_aborted(struct fs_call *call, int error)
+{
+    if (error && call->saved_request.op == KV_OP_UNLOCK)
+        defer_unlock(call->fs, &call->saved_request);
+    if (!error && call->fs->conn->state == KERNEL_CONN_READY)
+        return false;
+    reply_to(call->req, &call->saved_request, error ? fs_errno(call, error) : 0);
+    return true;
+}
+
 static const struct kv_request *finish_mappings(struct fs_call *call, const struct kv_reply *reply)
 {
-    if (reply->error && call->saved_request.op == KV_OP_UNLOCK)
-        defer_unlock(call->fs, &call->saved_request);
-    if (reply->error || call->fs->conn->state != KERNEL_CONN_READY) {
-        reply_to(call->req, &call->saved_request, reply->error ? fs_errno(call, reply->error) : 0);
+    if (reply_if_aborted(call, reply->error))
+        return NULL;
+    if (lock_release_has_deferred(call->fs->lock_release, call->saved_request.inode.id) &&
+        !call->fs->notifier->stopping) {
+        fs_await_kernel(call, false); /* that unlock waits for a write-back too */
         return NULL;
     }
+
     kernel_request_set_interrupt(call->req, NULL, NULL);
     release_and_dispatch(call->req, &call->saved_request, call->flags);
     return NULL;
@@ -421,6 +489,32 @@ static bool prefers_worker(struct fs *fs, uint64_t id)
            attr_barrier_state(fs->barrier, id)->bytes > INODE_SMALL_BYTES;
 }
 
+static void write_back_and_dispatch(struct kernel_request *req, const struct kv_request *request, bool waits)
+{
+    struct fs *fs = fs_of(req);
+    const struct kv_attr file = {.id = find_dirty_file(fs, request), .mode = S_IFREG};
+    struct delayed_unlock *delayed = file.id && prefers_worker(fs, file.id) ? malloc(sizeof *delayed) : NULL;
+    if (!delayed) {
+        drop_and_dispatch(req, request, waits, file.id);
+        return;
+    }
+    *delayed =
+        (struct delayed_unlock){{ATTR_WAIT_STEP, file, .required = INODE_DIRTY, .req = req, .on_done = on_written_back},
+                                req,
+                                *request,
+                                .waits = waits};
+    attr_barrier_wait(fs->barrier, &delayed->wait);
+}
+
+static const struct kv_request *finish_other_files(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply_if_aborted(call, reply->error) || lock_mappings_await_write_back(call))
+        return NULL;
+    kernel_request_set_interrupt(call->req, NULL, NULL);
+    write_back_and_dispatch(call->req, &call->saved_request, call->flags);
+    return NULL;
+}
+
 /* The next holder must see the pages that a mapping has modified. */
 static void run_request(struct kernel_request *req, const struct kv_request *request, bool waits)
 {
@@ -438,18 +532,17 @@ static void run_request(struct kernel_request *req, const struct kv_request *req
         return;
     }
 
-    const struct kv_attr file = {.id = find_dirty_file(fs, request), .mode = S_IFREG};
-    struct delayed_unlock *delayed = file.id && prefers_worker(fs, file.id) ? malloc(sizeof *delayed) : NULL;
-    if (!delayed) {
-        drop_and_dispatch(req, request, waits, file.id);
+    if (!lock_mappings_needs_write_back(fs, request)) {
+        write_back_and_dispatch(req, request, waits);
         return;
     }
-    *delayed =
-        (struct delayed_unlock){{ATTR_WAIT_STEP, file, .required = INODE_DIRTY, .req = req, .on_done = on_written_back},
-                                req,
-                                *request,
-                                .waits = waits};
-    attr_barrier_wait(fs->barrier, &delayed->wait);
+    struct fs_call *call = fs_call(req, finish_other_files, 0);
+    if (!call)
+        return;
+    call->saved_request = *request;
+    call->flags = waits;
+    fs_allow_interrupt(call);
+    fs_resume(call, NULL, 0);
 }
 
 void op_flock(struct kernel_request *req, uint64_t ino, struct kernel_file *file, int operation)
@@ -480,6 +573,8 @@ static const struct kv_request *finish_getlk(struct fs_call *call, const struct 
     struct flock found = {.l_type = F_UNLCK, .l_whence = SEEK_SET};
     if (reply->error)
         return finish_none(call, reply);
+    if (reply->count && await_deferred_unlock(call))
+        return NULL;
     if (reply->count && lock_release_should_retry(call->fs->lock_release, call->req, &call->saved_request, &call->lock))
         return &call->saved_request;
     for (size_t i = 0; i < reply->count; i++) {

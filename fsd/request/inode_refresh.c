@@ -114,6 +114,7 @@ static void on_timer(uv_timer_t *timer)
 void inode_refresh_soon(struct inode_refresh *refresh, uint64_t id)
 {
     const uv_handle_t *timer = (uv_handle_t *)&refresh->timer;
+    open_files_list_paged(&refresh->fs->open_files, id);
     if (!uv_is_closing(timer) && needs_refresh(refresh->fs, id) && buf_append(&refresh->ids, &id, sizeof id) == 0 &&
         !uv_is_active(timer))
         uv_timer_start(&refresh->timer, on_timer, INODE_REFRESH_MS, 0);

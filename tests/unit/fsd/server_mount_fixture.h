@@ -253,7 +253,7 @@ static int start_mount(void **state)
     fs.notifier = &notifier;
     fs.holder_fence = (struct holder_fence){.client = &mock_client, .discard_changes = writeback_on_lock_loss};
     const struct lock_mount mount = {fs.backend,      &fs.open_files,         &fs.dentries,
-                                     fs_on_lock_loss, writeback_delay_unlock, &fs};
+                                     fs_on_lock_loss, writeback_delay_unlock, .user = &fs};
     lock_release_init(&release, &loop, &mount);
     fs.lock_release = &release;
     writeback_init(&writeback, &loop, &fs);
