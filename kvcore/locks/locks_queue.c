@@ -198,7 +198,16 @@ void lock_queue_serve(struct locks *locks, struct lock_family *family)
         if (lock_queue_block(locks, wait))
             continue;
         lock_queue_remove(locks, wait);
-        int rc = lock_turn_is_blocked(locks, file, &wait->spec) ? -EBUSY : locks_add(locks, file, &wait->spec, &lock);
+
+        /* The file may have become mapped, or a shared index, during the wait. */
+        int rc;
+        if (lock_turn_is_blocked(locks, file, &wait->spec))
+            rc = -EBUSY;
+        else if (lock_turn_needs_reset(locks, file, &wait->spec))
+            rc = -EAGAIN;
+        else
+            rc = locks_add(locks, file, &wait->spec, &lock);
+
         if (rc == 0 && blocks_all_woken(family, &lock->spec))
             heap_move(&lock->blocked, &family->woken);
         wait->on_granted(wait, rc);

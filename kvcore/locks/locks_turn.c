@@ -6,6 +6,7 @@
  * Rejected: letting only exclusive locks exclude other hosts, so that hosts alternate within open connections. A host
  * that dies between two pages of one write-back then leaves memory that the others take for valid.
  */
+#include "kvcore/base/check.h"
 #include "kvcore/locks/locks_internal.h"
 #include "kvcore/locks/wal_index.h"
 
@@ -73,6 +74,10 @@ struct lock_owner *lock_turn_find_holder(const struct lock_file *file)
 
 void lock_turn_record_grant(const struct locks *locks, const struct lock_owner *owner, const struct lock_spec *spec)
 {
+    /* A client that writes whole pages never gets a lock under which it could change a shared index. This is checked
+     * at the grant, because the file's contents change without the table's knowledge. */
+    CHECK(!lock_turn_needs_reset(locks, owner->file, spec));
+
     if (owner->file->turn != owner->set && locks_takes_turns(locks, owner->file->inode, spec))
         owner->file->turn = owner->set;
 }

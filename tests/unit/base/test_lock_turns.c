@@ -325,6 +325,16 @@ static void an_older_client_must_reset_a_shared_index(void **state)
     assert_int_equal(try_read(A, 0, IN_USE_BYTE), -EBUSY);
 }
 
+static void an_older_client_must_reset_an_index_that_was_shared_during_its_wait(void **)
+{
+    use_index(LOCK_INDEX_NONE);
+    assert_int_equal(try_write(A, 0, WRITE_BYTE), 0);
+    assert_int_equal(request(C, 0, WRITE_BYTE, false, LOCK_TURN_CHECK, true), WAITING);
+    f.index = LOCK_INDEX_SHARED;
+    unlock(A, 0);
+    assert_int_equal(f.processes[C][0].result, -EAGAIN);
+}
+
 static void only_new_processes_wait_behind_an_older_client(void **state)
 {
     (void)state;
@@ -382,6 +392,8 @@ int main(void)
         cmocka_unit_test_setup_teardown(sessions_stop_taking_turns_once_an_index_is_shared, setup, teardown),
         cmocka_unit_test_setup_teardown(a_first_lock_on_an_empty_database_waits_until_it_joins, setup, teardown),
         cmocka_unit_test_setup_teardown(an_older_client_must_reset_a_shared_index, setup, teardown),
+        cmocka_unit_test_setup_teardown(an_older_client_must_reset_an_index_that_was_shared_during_its_wait, setup,
+                                        teardown),
         cmocka_unit_test_setup_teardown(only_new_processes_wait_behind_an_older_client, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
