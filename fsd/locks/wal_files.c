@@ -141,10 +141,10 @@ bool wal_files_has_user(const struct lock_release *release, uint64_t id)
     return find_held_or_lost(release, id, (struct lock_search){0}) & WAL_IN_USE;
 }
 
-bool wal_files_has_other_user(const struct lock_release *release, const struct kv_request *request)
+unsigned wal_files_held_by_others(const struct lock_release *release, const struct kv_request *request)
 {
     const struct lock_search search = {OTHER_OWNERS, .owner = request->owner};
-    return find_locks(&release->held.locks, request->inode.id, 0, search) & WAL_IN_USE;
+    return find_locks(&release->held.locks, request->inode.id, 0, search);
 }
 
 bool wal_files_has_lost_transaction(const struct lock_release *release, uint64_t id)
@@ -214,6 +214,11 @@ static struct sibling_search find_sibling(const struct lock_release *release, ui
     struct sibling_search search = {release->mount.dentries, old_suffix, .new_suffix = new_suffix};
     dentries_visit_aliases(search.dentries, id, try_name, &search);
     return search;
+}
+
+bool wal_files_has_index_name(const struct lock_release *release, uint64_t id)
+{
+    return find_sibling(release, id, WAL_INDEX_SUFFIX, "").dir;
 }
 
 bool wal_files_pair(struct lock_release *release, struct open_inode *index)
@@ -286,7 +291,18 @@ uint64_t wal_files_name_index(const struct lock_release *release, uint64_t datab
 struct open_inode *wal_files_find_shared(const struct lock_release *release, uint64_t id)
 {
     struct open_inode *index = release ? open_files_find_inode(release->mount.files, id) : NULL;
-    return index && index->wal.is_shared && wal_files_has_user(release, id) ? index : NULL;
+    return index && index->wal.is_shared ? index : NULL;
+}
+
+static bool is_pair_in_use(const struct lock_release *release, const struct open_inode *index)
+{
+    if (find_held_or_lost(release, index->id, (struct lock_search){0}) & (WAL_IN_USE | WAL_READERS))
+        return true;
+
+    /* A connection without its in-use lock has no lock between transactions, but its close may still be the last one,
+     * and need rule 4. It has the WAL open. A deleted index may merely be waiting for its RELEASE. */
+    return index->wal.is_shared && open_files_find_inode(release->mount.files, index->wal.log_id) &&
+           wal_files_has_index_name(release, index->id);
 }
 
 struct open_inode *wal_files_find_index_of(const struct lock_release *release, uint64_t id)
@@ -297,7 +313,7 @@ struct open_inode *wal_files_find_index_of(const struct lock_release *release, u
     struct open_inode *index = open_files_find_inode(release->mount.files, member->wal.index_id);
     if (!index || (index->wal.database_id != id && index->wal.log_id != id))
         return NULL;
-    return find_held_or_lost(release, index->id, (struct lock_search){0}) & (WAL_IN_USE | WAL_READERS) ? index : NULL;
+    return is_pair_in_use(release, index) ? index : NULL;
 }
 
 /* --- the journal --- */

@@ -3,7 +3,8 @@
  *
  * A grant of the in-use lock pairs an index with its database and its WAL, which the program has opened just before.
  * So does the read lock of a connection that may not write the index. The pair lasts while the mount has such a lock,
- * or has lost it. A connection that starts with locking_mode=exclusive has no index, and only its WAL is found by name.
+ * or has lost it. That of a shared index also lasts while its files are open. A connection that starts with
+ * locking_mode=exclusive has no index, and only its WAL is found by name.
  */
 #ifndef KV_FSD_LOCKS_WAL_FILES_H
 #define KV_FSD_LOCKS_WAL_FILES_H
@@ -19,12 +20,14 @@ unsigned wal_files_overlap(const struct open_inode *index, const struct kv_reque
 bool wal_files_is_on_database(const struct kv_request *request);
 bool wal_files_is_exclusive_on_database(const struct kv_request *request);
 
+bool wal_files_has_index_name(const struct lock_release *release, uint64_t id);
 /* Looks for the database and the WAL beside the index. Returns false unless both are open, and the database is locked.
  */
 bool wal_files_pair(struct lock_release *release, struct open_inode *index);
 /* Returns whether the owner of a request for an index has locked a database that is no longer beside it. */
 bool wal_files_has_replaced_database(const struct lock_release *release, const struct kv_request *request);
-/* Returns the index if the file is a shared one, or NULL. `release` may be NULL, also in the next function. */
+/* Returns the index if the mount follows the rules for the file, or NULL. It does so from a grant that finds the magic
+ * until a reset or the file's last RELEASE, whatever locks it has. `release` may be NULL, also in the next function. */
 struct open_inode *wal_files_find_shared(const struct lock_release *release, uint64_t id);
 /* Returns the index whose database or WAL the file is, or NULL. The index need not be shared. */
 struct open_inode *wal_files_find_index_of(const struct lock_release *release, uint64_t id);
@@ -48,8 +51,8 @@ bool wal_files_has_lost_writer(const struct lock_release *release, const struct 
                                const struct kv_request *request);
 /* Returns whether any owner has the in-use lock, or has lost it. */
 bool wal_files_has_user(const struct lock_release *release, uint64_t id);
-/* Returns whether another owner than that of the request still has the in-use lock. */
-bool wal_files_has_other_user(const struct lock_release *release, const struct kv_request *request);
+/* Returns the locks that other owners than that of the request have on its index, in either mode. */
+unsigned wal_files_held_by_others(const struct lock_release *release, const struct kv_request *request);
 /* Returns whether a process that has lost its locks may still change the index: it is in a transaction, or has had an
  * exclusive lock on the database. */
 bool wal_files_has_lost_transaction(const struct lock_release *release, uint64_t id);

@@ -185,9 +185,10 @@ static void mark_if_reset(struct fs *fs, const struct kv_request *lock)
     if (!(lock->options & KV_OPT_SHARED))
         return;
 
-    /* SQLite does not announce a reset. The lock's byte and the size that the truncation has left identify it. */
+    /* SQLite does not announce a reset. The lock's byte identifies it, together with the file's name or size. */
+    unsigned locks = wal_files_locks_of(lock);
     uint64_t file_bytes = attr_barrier_state(fs->barrier, lock->inode.id)->bytes;
-    if (!wal_index_is_reset(wal_files_locks_of(lock), file_bytes))
+    if (!locks || !wal_index_is_reset(locks, wal_files_has_index_name(fs->lock_release, lock->inode.id), file_bytes))
         return;
 
     /* Later users request the same shared lock, but only the process that has reset the index holds it exclusively. */

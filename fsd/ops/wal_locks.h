@@ -8,7 +8,8 @@
 
 #include "fsd/state/fs.h"
 
-/* Returns the option that lets a lock request or a test pass the turn at a shared index, or 0. */
+/* Returns the option that lets a lock request or a test pass the turn at a shared index, or 0. It promises that the
+ * mount follows the rules if the index has the magic, and wal_locks_continue_grant keeps that promise. */
 enum kv_option wal_locks_option(const struct fs *fs, const struct kv_request *request);
 
 /* Returns the shared index whose pages must be written back before the request continues, or 0. */

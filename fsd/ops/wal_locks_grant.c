@@ -1,14 +1,20 @@
 /* The steps between the store's grant and the reply:
  *
- *   in-use lock      pair the files ──> read the head ──> with the magic, drop the pages
  *   write lock       read the head ──> write the flag ──> drop stale pages
+ *   checkpoint       read the head ──> write the attempt ──> drop stale pages
  *   another lock     drop stale pages
  *   database's lock  like a write lock; if the index is not open: look it up ──> read its head ──> invalidate it
+ *
+ * A mount that does not follow the rules yet first joins: pair the files ──> read the head. With the magic, it follows
+ * them from then on, and takes the steps above. Without it, the node has given it the turn.
  */
 #include "fsd/ops/wal_locks_internal.h"
 
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/request/inode_refresh.h"
+#include "kvcore/base/check.h"
+
+static const char TRUNCATED[] = "another program has truncated it; open the database again";
 
 static unsigned granted_of(const struct fs_call *call, const struct open_inode *index)
 {
@@ -70,6 +76,8 @@ static const struct kv_request *finish_drop(struct fs_call *call, const struct k
 static const struct kv_request *end_grant(struct fs_call *call, struct open_inode *index)
 {
     struct fs *fs = call->fs;
+    CHECK(index->wal.is_shared); /* the request may have passed the turn, so no write-back may store whole pages */
+
     bool has_pages = attr_barrier_state(fs->barrier, index->id)->contents != PART_ABSENT;
     unsigned granted = granted_of(call, index);
     bool must_drop =
@@ -117,12 +125,34 @@ static const struct kv_request *finish_flag_check(struct fs_call *call, const st
     if (rc < 0)
         return fail_grant(call, rc);
     if (call->saved_bytes.len < WAL_HEAD_BYTES)
-        return fail_unusable_index(call, "another program has truncated it; open the database again");
+        return fail_unusable_index(call, TRUNCATED);
 
     /* The first write of the magic has failed, or its daemon has crashed. */
     if (!wal_index_has_magic(buf_bytes(&call->saved_bytes)))
         return wal_step_request(call, finish_late_magic, wal_step_make_write(call->id, wal_index_make_magic()));
     return request_flag(call);
+}
+
+static const struct kv_request *finish_attempt(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct open_inode *index = wal_files_find_shared(call->fs->lock_release, call->id);
+    fs_record_write(call, reply, 0);
+    if (reply->error || !index)
+        return fail_grant(call, reply->error ? reply->error : -ENOLCK);
+    return end_grant(call, index);
+}
+
+/* Rule 9. */
+static const struct kv_request *finish_attempt_check(struct fs_call *call, const struct kv_reply *reply)
+{
+    int rc = wal_step_keep_head(call, reply);
+    if (rc < 0)
+        return fail_grant(call, rc);
+    if (call->saved_bytes.len < WAL_HEAD_BYTES)
+        return fail_unusable_index(call, TRUNCATED);
+
+    const struct wal_write attempt = wal_index_make_attempt(call->saved_bytes.data);
+    return wal_step_request(call, finish_attempt, wal_step_make_write(call->id, attempt));
 }
 
 static const struct kv_request *continue_shared_grant(struct fs_call *call, struct open_inode *index)
@@ -140,10 +170,11 @@ static const struct kv_request *continue_shared_grant(struct fs_call *call, stru
         wal_step_clear_errors(fs, index->wal.database_id);
 
     bool begins_write = wal_index_on_grant(&index->wal.state, wal_files_held(fs->lock_release, index), granted);
-    if (!begins_write)
+    bool begins_checkpoint = granted == WAL_READER_0;
+    if (!begins_write && !begins_checkpoint)
         return end_grant(call, index);
     wal_files_record(&fs->open_files, index);
-    return wal_step_request_head(call, finish_flag_check);
+    return wal_step_request_head(call, begins_write ? finish_flag_check : finish_attempt_check);
 }
 
 static const struct kv_request *finish_refresh(struct fs_call *call, const struct kv_reply *reply)
@@ -228,29 +259,52 @@ static const struct kv_request *finish_join(struct fs_call *call, const struct k
     /* Pages from before have bypassed the overlay. */
     index->wal.state.has_wrong_page |= !index->wal.is_shared;
     index->wal.is_shared = true;
-    return end_grant(call, index);
+    return continue_shared_grant(call, index);
 }
 
-/* The index may have been reset since the mount's last user has left, so only another user keeps its state. */
-static struct open_inode *pair_anew(struct fs_call *call)
+static void pair(struct fs *fs, struct open_inode *index, bool forgets_state)
 {
-    struct fs *fs = call->fs;
-    struct open_inode *index = open_files_find_inode(&fs->open_files, call->id);
     bool was_paired = index->wal.database_id;
-    if (!wal_files_has_other_user(fs->lock_release, &call->saved_request))
+    if (forgets_state)
         index->wal = (struct open_wal){.index_id = index->wal.index_id};
     if (wal_files_pair(fs->lock_release, index) || was_paired)
         wal_files_record(&fs->open_files, index);
-    return index;
 }
 
-/* Handles the in-use lock. Returns whether other hosts may share the index already. */
-static bool join(struct fs_call *call)
+/* Returns whether the node may have granted the request because of a magic that the mount has not seen. */
+static bool must_join(const struct fs_call *call, const struct open_inode *index, unsigned locks)
 {
-    const struct open_inode *index = pair_anew(call);
-    if (wal_step_is_exclusive(&call->saved_request) || !(call->saved_request.options & KV_OPT_SHARES_INDEX))
+    const struct kv_request *lock = &call->saved_request;
+    if (index->wal.is_shared || !(lock->options & KV_OPT_SHARES_INDEX))
         return false;
-    return !index->wal.is_shared && attr_barrier_state(call->fs->barrier, call->id)->bytes >= WAL_HEAD_BYTES;
+    if (attr_barrier_state(call->fs->barrier, index->id)->bytes < WAL_HEAD_BYTES)
+        return false;
+    if (locks == WAL_IN_USE)
+        return !wal_step_is_exclusive(lock); /* a reset erases the magic */
+    if (!wal_step_is_exclusive(lock))
+        return false; /* it permits no change */
+
+    /* The magic is written under the write lock, so a recovery need not look again at each of its further locks. */
+    const struct lock_release *release = call->fs->lock_release;
+    unsigned earlier = wal_files_held(release, index) & ~wal_files_held_by_others(release, lock) & ~locks;
+    return !(earlier & WAL_WRITE);
+}
+
+/* Handles a lock on the bytes of an index. Returns whether the head must be read. */
+static bool begin_index_grant(struct fs_call *call, unsigned locks)
+{
+    const struct kv_request *lock = &call->saved_request;
+    struct open_inode *index = open_files_find_inode(&call->fs->open_files, call->id);
+
+    /* The index may have been reset while the mount had no lock. Any other lock keeps the state, because its owner may
+     * be in a transaction without an in-use lock. */
+    if (locks == WAL_IN_USE)
+        pair(call->fs, index, wal_step_is_exclusive(lock) || !wal_files_held_by_others(call->fs->lock_release, lock));
+
+    /* A read-only connection that finds the index unused reads the WAL itself. Rule 8 applies to it too. */
+    if (locks == WAL_READER_0 && !wal_files_has_user(call->fs->lock_release, index->id))
+        pair(call->fs, index, !index->wal.is_shared);
+    return must_join(call, index, locks);
 }
 
 bool wal_locks_continue_grant(struct fs_call *call, const struct kv_request **ret_next)
@@ -258,14 +312,10 @@ bool wal_locks_continue_grant(struct fs_call *call, const struct kv_request **re
     const struct lock_release *release = call->fs->lock_release;
     const struct kv_request *lock = &call->saved_request;
     unsigned locks = wal_files_locks_of(lock);
-    if (locks == WAL_IN_USE && join(call)) {
+    if (locks && begin_index_grant(call, locks)) {
         *ret_next = wal_step_request_head(call, finish_join);
         return true;
     }
-
-    /* A read-only connection that finds the index unused reads the WAL itself. Rule 8 applies to it too. */
-    if (locks == WAL_READER_0 && !wal_files_has_user(release, call->id))
-        pair_anew(call);
 
     struct open_inode *index = wal_step_find_index(call->fs, lock);
     if (index && (locks || wal_files_is_exclusive_on_database(lock))) {

@@ -24,6 +24,14 @@ void wal_locks_invalidate(struct fs *fs, uint64_t id)
         fs_submit_buffered(call, &write);
 }
 
+/* Returns whether a process ends a write whose lock has ended before, because it has closed a descriptor of the index.
+ * SQLite does not notice that, and may have committed. */
+static bool ends_unlocked_write(struct fs *fs, const struct kv_request *request)
+{
+    return request->op == KV_OP_UNLOCK && wal_files_locks_of(request) == WAL_WRITE &&
+           !held_locks_needs_unlock(&fs->lock_release->held, request);
+}
+
 void wal_locks_skip_release(struct fs *fs, const struct kv_request *request)
 {
     struct open_inode *index = wal_step_find_index(fs, request);
@@ -36,6 +44,11 @@ void wal_locks_skip_release(struct fs *fs, const struct kv_request *request)
     }
     if (ended & WAL_WRITERS || wal_files_has_lost_writer(fs->lock_release, index, request))
         wal_locks_invalidate(fs, index->id);
+
+    if (ends_unlocked_write(fs, request)) {
+        index->wal.state.has_wrong_page = true;
+        wal_locks_invalidate(fs, index->id);
+    }
 }
 
 /* The request continues after any result, because its locks must end. A signal concerns only its own process. After

@@ -11,6 +11,7 @@
 #include "fsd/locks/wal_files.h"
 #include "fsd/request/call.h"
 #include "fsd/request/inode_refresh.h"
+#include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
 
 #include <stdlib.h>
@@ -31,6 +32,9 @@ size_t wal_pages_capture(struct fs *fs, uint64_t id, uint64_t offset, struct byt
     size_t skipped = wal_index_capture(&index->wal.state, wal_files_held(fs->lock_release, index), offset, data);
     if (!offset)
         wal_files_record(&fs->open_files, index);
+
+    /* The mount's requests pass the turn, so the rest of the page may be older than another host's commit. */
+    CHECK(!wal_index_is_whole_page((struct wal_write){offset + skipped, {.len = data.len - skipped}}));
     return skipped;
 }
 
@@ -132,7 +136,10 @@ bool wal_pages_end_read(struct fs_call *call, const struct kv_reply *reply)
         return true;
     }
 
-    wal_index_overlay(&index->wal.state, wal_files_held(fs->lock_release, index), page->data.data);
+    /* Without an in-use lock, nothing keeps another host from resetting the index, or from overwriting the file. */
+    bool has_head = page->data.len >= WAL_HEAD_BYTES;
+    if (has_head && (index->wal.state.captured || wal_index_has_magic(buf_bytes(&page->data))))
+        wal_index_overlay(&index->wal.state, wal_files_held(fs->lock_release, index), page->data.data);
     kernel_request_set_interrupt(call->req, NULL, NULL);
     if (may_have_older_tables(call))
         drop(page, call->id, INODE_LATER_PAGES);

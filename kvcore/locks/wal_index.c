@@ -9,6 +9,7 @@ enum {
     VERSION = 3007000, /* WALINDEX_MAX_VERSION, in the host's byte order at offset 0 */
     FLAG_OFFSET = 4,   /* padding, which SQLite sets to 0 */
     IS_INIT_OFFSET = 12,
+    MAX_FRAME_OFFSET = 16,
     HEADER_COPY_BYTES = 48,
     HEADER_BYTES = 2 * HEADER_COPY_BYTES,
     BACKFILL_OFFSET = 96,
@@ -17,6 +18,7 @@ enum {
     MARK_BYTES = 4,
     FIRST_LOCK_BYTE = 120,
     IN_USE_BYTE = 128,
+    ATTEMPTED_OFFSET = 128, /* nBackfillAttempted */
     RESET_BYTES = 3,
     PENDING_BYTE = 0x40000000,
     DATABASE_FIRST_BYTE = PENDING_BYTE + 2, /* SHARED_FIRST and SHARED_SIZE */
@@ -71,9 +73,11 @@ bool wal_index_lock_allows_changes(uint64_t start, uint64_t last, bool is_shared
     return is_shared ? last == IN_USE_BYTE : start < IN_USE_BYTE;
 }
 
-bool wal_index_is_reset(unsigned locks, uint64_t file_bytes)
+/* Libraries leave different sizes: SQLite before 3.26 leaves 0 bytes. So does an ordinary lock file, at which hosts
+ * must not take turns. Only SQLite's present size is therefore a sign by itself. */
+bool wal_index_is_reset(unsigned locks, bool has_index_name, uint64_t file_bytes)
 {
-    return locks == WAL_IN_USE && file_bytes == RESET_BYTES;
+    return locks == WAL_IN_USE && (has_index_name || file_bytes == RESET_BYTES);
 }
 
 struct bytes wal_index_database_name(struct bytes name, const char *suffix)
@@ -123,6 +127,37 @@ static void copy_guarded(char *to, const char *from, unsigned locks)
     for (size_t byte = 0; byte < WAL_HEAD_BYTES; byte++)
         if (guards_of(byte) & locks)
             to[byte] = from[byte];
+}
+
+/* --- the node --- */
+
+bool wal_index_is_whole_page(struct wal_write write)
+{
+    return write.offset < FIRST_LOCK_BYTE && write.offset + write.data.len > IN_USE_BYTE;
+}
+
+bool wal_index_rejects_write(struct bytes head, struct wal_users users, struct wal_write write)
+{
+    if (!wal_index_is_whole_page(write) || !wal_index_has_magic(head))
+        return false;
+
+    /* A program may restore a copy of an unused index, which the next user resets. */
+    if (!users.own && !users.others)
+        return false;
+
+    /* A reset may overwrite the file instead of truncating it. */
+    if (users.own_exclusive & WAL_IN_USE)
+        return false;
+
+    /* A writer's page has the newest header. SQLite would ignore the failure, and report a commit that no host sees. */
+    if (users.own_exclusive & WAL_WRITE)
+        return false;
+
+    if (users.others)
+        return true;
+
+    /* The session is alone now, but another host may have committed and left since the page was read. */
+    return write.offset || memcmp(head.data, write.data.data, HEADER_BYTES) != 0;
 }
 
 /* --- grants --- */
@@ -178,6 +213,11 @@ void wal_index_begin_write(struct wal_index *index, unsigned granted, const char
 
     index->head[IS_INIT_OFFSET] = 0;
     index->has_wrong_page = true;
+}
+
+struct wal_write wal_index_make_attempt(const char *stored)
+{
+    return (struct wal_write){ATTEMPTED_OFFSET, bytes_make(stored + MAX_FRAME_OFFSET, sizeof(uint32_t))};
 }
 
 bool wal_index_end_grant(struct wal_index *index, unsigned granted, bool has_pages, bool are_pages_current)

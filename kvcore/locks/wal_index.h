@@ -12,10 +12,13 @@
  *   136..             the tables of frames              120
  *
  * The first 136 bytes are called the head. Each process also has a shared lock on byte 128 (in use). A process that
- * finds no such lock resets the index: it locks that byte exclusively, and truncates the file to 3 bytes.
+ * finds no such lock resets the index: it locks that byte exclusively, and truncates the file, usually to 3 bytes.
  *
  * Hosts take turns at a new index (locks.h). Once its header shows the known version, the mount writes a magic value to
- * bytes 120 to 127, and the index is shared until its next reset. The mounts then follow these rules:
+ * bytes 120 to 127, and the index is shared until its next reset. The magic is the one fact by which both sides decide.
+ * The node lets a mount pass the turn only if the index has it, and that mount follows the rules before a program gets
+ * a lock under which it may change such an index. The in-use lock cannot be that fact: a process loses it unnoticed
+ * when it closes any descriptor of the file, and the child of a fork never has it. The rules are:
  *
  * 1. A grant drops stale pages, and a write-back stores only the bytes that the mount's exclusive locks guard. The rest
  *    of a page may be older than what another host has stored.
@@ -34,6 +37,10 @@
  * 7. Rule 5 also applies to the other pages of the index. A connection starts to read without any system call if its
  *    process has the read lock already, and must not combine a new header with old tables.
  * 8. While a read lock is lost, the database and the WAL cannot be read. A checkpoint may have changed the snapshot.
+ * 9. Before a checkpoint gets its lock, the stored head says that it may copy all frames. SQLite's own note of that is
+ *    published only at the unlock, and sqlite3_snapshot_open needs it after a checkpoint that never gets there.
+ *
+ * Under these rules, no write spans the magic. The node rejects one that does if it may undo another host's change.
  *
  * Two programs that switch a new database to WAL mode at once both read it first, and one then fails without waiting.
  * Round trips make that likely, and some programs react by deleting the database. So a host's first lock on an empty
@@ -88,7 +95,7 @@ bool wal_index_shows_exclusive_mode(uint64_t start, uint64_t last);
 /* Returns whether a program that gets this lock may change an index without resetting it first. */
 bool wal_index_lock_allows_changes(uint64_t start, uint64_t last, bool is_shared);
 /* Returns whether the downgrade of these locks in a file of this size is the last step of a reset. */
-bool wal_index_is_reset(unsigned locks, uint64_t file_bytes);
+bool wal_index_is_reset(unsigned locks, bool has_index_name, uint64_t file_bytes);
 
 /* The names of the index and the WAL are that of the database with a suffix. */
 #define WAL_INDEX_SUFFIX "-shm"
@@ -101,6 +108,18 @@ bool wal_index_has_magic(struct bytes head);
 bool wal_index_has_known_version(struct bytes head);
 struct wal_write wal_index_make_magic(void);
 struct wal_write wal_index_make_invalidation(void);
+
+/* --- the node's view of a shared index --- */
+
+/* The locks on an index, from the point of view of one session. */
+struct wal_users {
+    unsigned own, own_exclusive, others;
+};
+
+/* Returns whether a write has the bytes on both sides of the magic, as the write-back of the whole first page does. */
+bool wal_index_is_whole_page(struct wal_write write);
+/* Returns whether the node must reject a session's write. `head` is the start of the stored file, and may be short. */
+bool wal_index_rejects_write(struct bytes head, struct wal_users users, struct wal_write write);
 
 /* --- one mount's view of a shared index --- */
 
@@ -122,6 +141,9 @@ bool wal_index_on_grant(struct wal_index *index, unsigned held, unsigned granted
 struct wal_write wal_index_make_flag(unsigned granted, const char *stored);
 /* Call this when that write has succeeded. */
 void wal_index_begin_write(struct wal_index *index, unsigned granted, const char *stored);
+/* Rule 9. Returns the write that must reach the store before the grant of a checkpoint ends. It borrows from `stored`,
+ * which is a whole head. */
+struct wal_write wal_index_make_attempt(const char *stored);
 /* Rule 1. Returns whether the grant must wait until the kernel has dropped its pages. */
 bool wal_index_end_grant(struct wal_index *index, unsigned granted, bool has_pages, bool are_pages_current);
 /* Rule 6. Call this before an exclusive request for these locks, once the first page is written back. */

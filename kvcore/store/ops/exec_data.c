@@ -2,6 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec/charges.h"
 #include "kvcore/store/ops/handlers.h"
+#include "kvcore/store/session/exec_lock.h"
 
 #include <sys/param.h>
 
@@ -51,6 +52,10 @@ int exec_WRITE(struct exec *exec)
         return kv_reply_fail(exec->reply, -ERANGE, "write: the file is shorter than the option size requires");
     if (request->options & KV_OPT_TRUNCATE)
         return rewrite(exec, inode);
+
+    rc = exec_lock_check_index_write(exec, inode);
+    if (rc < 0)
+        return rc;
 
     rc = exec_admit_growth(exec, inode, request->offset + request->value.len,
                            tree_write_cost(inode, request->offset, request->value.len));

@@ -3,6 +3,7 @@
 #include "kvcore/auth/observation.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
+#include "kvcore/locks/wal_index.h"
 #include "kvcore/store/session/cleanup.h"
 #include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/fencing.h"
@@ -444,6 +445,52 @@ int exec_UNLOCK(struct exec *exec)
     if (rc == 0)
         rc = unlock(exec, id, &spec);
     return rc > 0 ? -EINPROGRESS : explain_error(exec, rc);
+}
+
+/* --- writes to a shared index --- */
+
+struct user_search {
+    const struct locker *locker;
+    struct wal_users users;
+};
+
+static bool note_user(void *user, uint64_t, const struct lock_spec *spec, bool waits)
+{
+    struct user_search *search = user;
+    if (waits || spec->kind == LOCK_FLOCK)
+        return true;
+
+    unsigned locks = wal_index_locks_in(spec->start, spec->last);
+    if (spec->locker != search->locker) {
+        search->users.others |= locks;
+        return true;
+    }
+    search->users.own |= locks;
+    if (!spec->shared)
+        search->users.own_exclusive |= locks;
+    return true;
+}
+
+int exec_lock_check_index_write(struct exec *exec, const struct inode *inode)
+{
+    const struct locks *locks = &exec->store->locks;
+    const struct wal_write write = {exec->request->offset, exec->request->value};
+    if (!wal_index_is_whole_page(write) || !locks_has(locks, inode->id))
+        return 0;
+
+    /* Only an index is worth a visit of all its locks. Its head is in memory, and in one piece. */
+    enum lock_index index = locks->find_index(locks, inode->id);
+    if (index != LOCK_INDEX_SHARED && index != LOCK_INDEX_RESERVED)
+        return 0;
+
+    struct bytes head;
+    uint64_t head_bytes;
+    struct user_search search = {.locker = &exec->session->locker};
+    tree_value(inode, 0, WAL_HEAD_BYTES, &head, 1, &head_bytes);
+    locks_each(locks, inode->id, note_user, &search);
+    if (!wal_index_rejects_write(head, search.users, write))
+        return 0;
+    return kv_reply_fail(exec->reply, -EBUSY, "write: SQLite is using the file as its index; close the database first");
 }
 
 /* --- listing locks --- */

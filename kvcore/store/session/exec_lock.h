@@ -14,6 +14,9 @@ bool store_end_grace_if_due(struct store *store);
 
 exec_handler exec_LOCK, exec_UNLOCK, exec_GETLOCK, exec_LOCKS;
 
+/* Fails a `write` with EBUSY if it may undo another host's change to a shared index (kvcore/locks/wal_index.h). */
+[[nodiscard]] int exec_lock_check_index_write(struct exec *exec, const struct inode *inode);
+
 /* Fails the session's waiting lock requests with EACCES where its user has lost the permission. */
 void store_cancel_unauthorized_locks(struct store *store, struct session *session);
 /* Call this before a session loses its locks. See locks_abort_turns; the requests fail with ENOLCK. */

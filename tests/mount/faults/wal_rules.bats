@@ -4,6 +4,7 @@
 
 load ../../lib/common
 load ../../lib/shard
+load ../../released/release
 
 setup() {
     setup_nodes
@@ -34,6 +35,10 @@ check() {
 
 @test "rule 2: a header that is written back early stays invisible until the unlock" {
     check 10s one_case early_header
+}
+
+@test "rule 2: a header is not published if the write of its frames has failed" {
+    KV_MOUNT_OPTIONS=writeback check 10s one_case failed_frames
 }
 
 @test "rule 3: the next writer keeps a commit whose unlock has failed" {
@@ -74,6 +79,80 @@ check() {
 @test "rule 8: a reader that has lost its lock gets an I/O error instead of a changed snapshot" {
     is_long
     check 2s lost_readers
+}
+
+@test "rule 9: the index shows that a killed checkpoint may have copied frames" {
+    check 10s one_case killed_checkpoint
+}
+
+@test "a process that has closed a descriptor of the index still shares the database" {
+    check 10s one_case unlocked_index
+}
+
+@test "the child of a fork shares the database after its parent has exited" {
+    is_long
+    check 10s one_case forked
+}
+
+@test "rule 4: the last close by the child of a fork keeps another host's commit" {
+    is_long
+    check 10s one_case forked_last_close
+}
+
+@test "a new connection does not disturb the commit of a process without the in-use lock" {
+    is_long
+    check 10s one_case neighbour_of_unlocked_writer
+}
+
+@test "a commit is visible although its process has closed a descriptor of the index in the transaction" {
+    is_long
+    check 10s one_case unlocked_in_transaction
+}
+
+@test "a process without the in-use lock continues after another host's reset" {
+    is_long
+    check 10s one_case reset_beside_unlocked
+}
+
+@test "a file that is no longer an index is read unchanged" {
+    is_long
+    check 10s one_case overwritten_index
+}
+
+@test "a reset to 0 bytes gives its host the turn" {
+    check 10s one_case other_reset 0
+}
+
+@test "a reset to a whole block gives its host the turn" {
+    is_long
+    check 10s one_case other_reset 32768
+}
+
+@test "a host follows the rules although it has opened the index before the magic was written" {
+    is_long
+    check 10s one_case late_magic
+}
+
+@test "a copy can be written over the index only while it is unused" {
+    check 10s one_case restored_index
+}
+
+@test "a mount of 0.6.0 shares a database with a new one" {
+    is_long
+    find_release ac755b1d --mount
+    check 10s one_case_with "$OLD_BIN/kvfs" commits_in_turn
+}
+
+@test "a reader without the in-use lock on a mount of 0.6.0 cannot undo a commit" {
+    is_long
+    find_release ac755b1d --mount
+    check 10s one_case_with "$OLD_BIN/kvfs" whole_page_of_reader
+}
+
+@test "a process without the in-use lock on a mount of 0.6.0 works while its host is alone" {
+    is_long
+    find_release ac755b1d --mount
+    check 10s one_case_with "$OLD_BIN/kvfs" whole_pages_of_one_host
 }
 
 @test "an idle connection survives an outage while another host commits" {
@@ -152,7 +231,6 @@ check() {
 }
 
 @test "a failed exclusive lock on the database leaves no shared lock" {
-    is_long
     check 1s one_case failed_first_lock
 }
 

@@ -95,8 +95,8 @@ def create_template(frames):
     Program(template).do("create").do("checkpoint", "truncate").do("fill_wal", frames).kill()
 
 
-def run_case(function, *arguments):
-    with Host(DIRECTORY, NODE) as host:
+def run_case(function, *arguments, program="kvfs"):
+    with Host(DIRECTORY, NODE, program) as host:
         case = Case(host)
         result = function(case, *arguments)
         case.b.kill()
@@ -212,6 +212,15 @@ def early_header(case):
     case.verify(["first", "second"])
 
 
+def failed_frames(case):
+    """Rule 2. The frames are buffered, and their write fails after SQLite has written the header."""
+    case.a.do("sql", "pragma synchronous = off")
+    case.relay.fail_write_of(b"unstored")
+    case.a.call("commit", "unstored")
+    expect(case.relay.failing_data, None)
+    case.verify(["first"])
+
+
 def unpublished_commit(case, action):
     """Rules 3 and 4. The commit is in the WAL, and SQLite acknowledges it although the unlock fails."""
     case.a.run_until(WRITE_UNLOCK, "commit", "second")
@@ -314,6 +323,136 @@ def lost_reader(case, variant):
 
 def lost_readers():
     run_cases(lost_reader, {variant: [variant] for variant in ("alone", "after_backup", "mapped")})
+
+
+def killed_checkpoint(case):
+    """Rule 9. The checkpoint has changed the database, so no older snapshot may be opened again."""
+    case.a.run_until("unlock 123", "checkpoint", "passive").kill()
+    expect(case.b.call("unattempted_frames"), 0)
+    case.verify(["first"])
+
+
+# --- connections without the in-use lock, and other resets ---
+
+def read_beside_commit(case, commits):
+    """Host A has set a read mark in its page when host B commits. Returns A's result and all commits."""
+    case.b.do("begin_read", "old").do("commit", "before")
+    case.a.run_until("unlock 125", "read")
+    case.b.do("commit", "beside")
+    result = case.a.resume().result()
+    case.b.do("close", "old")
+    return result, commits + ["before", "beside"]
+
+
+def share_database(case, commits):
+    result, commits = read_beside_commit(case, commits)
+    expect(result, commits, commits[:-1])
+    case.a.do("commit", "own")
+    case.verify(commits + ["own"])
+
+
+def unlocked_index(case):
+    case.a.do("unlock_index")
+    share_database(case, ["first"])
+
+
+def forked(case):
+    case.a.fork()
+    share_database(case, ["first"])
+
+
+def forked_last_close(case):
+    """Rule 4. The child has no lock on the index, and must not checkpoint by an old header and then delete the WAL."""
+    case.a.fork().do("read")
+    case.block_notifier()
+    case.b.do("commit", "second").kill()
+    case.b = case.run(B)
+    expect(case.call_with_stale_pages("close"), None)
+    expect(case.b.call("has_wal"), False)
+    case.verify(["first", "second"])
+
+
+def neighbour_of_unlocked_writer(case):
+    """The host's only in-use lock is granted in the middle of another process's commit."""
+    case.a.do("unlock_index").run_until(WRITE_UNLOCK, "commit", "second")
+    case.run(case.host).do("read").kill()
+    expect(case.a.resume().result(), None)
+    case.verify(["first", "second"])
+
+
+def unlocked_in_transaction(case):
+    """The process loses its write lock too, so its commit is never published."""
+    case.a.do("sql", "begin immediate").do("unlock_index").do("finish_commit", "second", 2)
+    expect(case.a.call("read"), ["first", "second"])
+    case.verify(["first", "second"])
+
+
+def reset_beside_unlocked(case):
+    """Host B finds the index unused, and resets it between two transactions of host A."""
+    case.a.do("unlock_index")
+    case.b.do("close").do("commit", "second")
+    share_database(case, ["first", "second"])
+
+
+def overwritten_index(case):
+    """Host A still has the file open when it stops being an index, and must read it unchanged."""
+    data = [ord("x")] * mmap.PAGESIZE
+    case.a.do("unlock_index")
+    expect(case.b.do("close").call("try_write_index", data), True)
+    expect(case.a.call("index_start"), data)
+
+
+def other_reset(case, reset_bytes):
+    """Host A has the turn from its reset on, before it writes anything."""
+    case.a.do("close")
+    case.close_last()
+    case.a.do("reset_to", int(reset_bytes)).run_until("the return from shared 128", "read")
+    expect(case.b.call("get_mark"), 1)
+    case.b.start("read")
+    expect([case.a.resume().result(), case.b.result()], [["first"], ["first"]])
+    case.b.do("commit", "second")
+    share_database(case, ["first", "second"])
+
+
+def late_magic(case):
+    """Without a mark, host A gets its in-use lock before host B writes the magic, and then only reads."""
+    case.a.do("close")
+    case.close_last()
+    case.a.do("set_mark", 0).run_until("the return from shared 128", "read")
+    case.b.do("commit", "second")
+    expect(case.a.resume().result(), ["first", "second"])
+    case.b.do("checkpoint", "truncate").do("commit", "third")
+    share_database(case, ["first", "second", "third"])
+
+
+def restored_index(case):
+    """A program writes an old copy over the index. That is harmless only while no connection uses it."""
+    restorer = case.run(case.host)
+    copy = restorer.call("index_start")
+    case.b.do("commit", "second")
+    expect(restorer.call("try_write_index", copy), False)
+    expect(case.b.call("read"), ["first", "second"])
+    case.a.kill()
+    case.b.kill()
+    expect(restorer.call("try_write_index", copy), True)
+    case.b = case.run(B)
+    case.verify(["first", "second"])
+
+
+def whole_page_of_reader(case):
+    """For a mount of 0.6.0, which writes whole pages without the in-use lock. The reader may get an error."""
+    case.a.do("unlock_index")
+    _, commits = read_beside_commit(case, ["first"])
+    case.verify(commits)
+
+
+def whole_pages_of_one_host(case):
+    """For the same mount, whose pages are right while no other host uses the database."""
+    case.b.kill()
+    case.a.do("unlock_index").do("commit", "second").do("read").do("commit", "third")
+    expect(case.a.call("checkpoint", "passive"), True)
+    case.b = case.run(B)
+    case.verify(["first", "second", "third"])
 
 
 # --- idle connections ---
@@ -542,6 +681,11 @@ def crashes(kind):
 
 def one_case(name, *arguments):
     run_case(globals()[name], *arguments)
+
+
+def one_case_with(program, name):
+    """Host A runs that mount program."""
+    run_case(globals()[name], program=program)
 
 
 create_template(0)

@@ -46,6 +46,7 @@ class Relay:
         self.port = self.listener.getsockname()[1]
         self.requests, self.limit = [], None
         self.delayed_method, self.delayed = None, []
+        self.failing_data = None
         self.is_up, self.send_lock = threading.Event(), threading.Lock()
         self.is_up.set()
         start_thread(self.accept)
@@ -64,6 +65,10 @@ class Relay:
     def delay(self, method):
         """From now on, only requests of this method wait for send_delayed. Other requests overtake them."""
         self.delayed_method = method
+
+    def fail_write_of(self, data):
+        """The next write that contains `data` gets an offset that the node rejects."""
+        self.failing_data = data
 
     def send_delayed(self):
         with self.send_lock:
@@ -89,7 +94,11 @@ class Relay:
                 for message in parser:
                     length = parser.tell() - sent_bytes
                     is_request = message[0] == 0  # [0, id, method, parameters]
-                    self.send(target, unsent[:length], message[2].decode() if is_request else None)
+                    method, encoded = message[2].decode() if is_request else None, unsent[:length]
+                    if method == "write" and self.failing_data and self.failing_data in encoded:
+                        self.failing_data, message[3][1] = None, 1 << 62
+                        encoded = msgpack.packb(message, use_bin_type=False)
+                    self.send(target, encoded, method)
                     del unsent[:length]
                     sent_bytes += length
 
@@ -117,6 +126,7 @@ class Program:
     def __init__(self, path):
         self.process = subprocess.Popen([sys.executable, "-IS", wal_rules_program.__file__, path], bufsize=0,
                                         stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self.child = None
 
     def start(self, *step):
         self.step = step
@@ -149,7 +159,17 @@ class Program:
         self.process.stdin.write(b"\n")
         return self
 
+    def fork(self):
+        """Returns once the parent has exited. Its child runs the further steps."""
+        self.child = os.pidfd_open(self.call("fork"))
+        self.process.wait()
+        return self
+
     def kill(self):
+        if self.child is not None:
+            with contextlib.suppress(ProcessLookupError):
+                signal.pidfd_send_signal(self.child, signal.SIGKILL)
+            select.select([self.child], [], [])
         self.process.kill()
         self.process.wait()
 
@@ -157,13 +177,13 @@ class Program:
 class Host:
     """Only programs access the mount, so that the test itself cannot hang in it."""
 
-    def __init__(self, directory, node):
+    def __init__(self, directory, node, program="kvfs"):
         self.relay, self.programs = Relay(node), []
         self.point = tempfile.mkdtemp(prefix="host-", dir=directory)
         self.name = os.path.basename(self.point)
         options = os.environ.get("KV_MOUNT_OPTIONS")
-        command = [*os.environ.get("KV_MOUNT_PREFIX", "").split(), "kvfs", "-f", *(["-o", options] if options else []),
-                   f"kv://127.0.0.1:{self.relay.port}", self.point]
+        command = [*os.environ.get("KV_MOUNT_PREFIX", "").split(), program, "-f",
+                   *(["-o", options] if options else []), f"kv://127.0.0.1:{self.relay.port}", self.point]
         with open(f"{self.point}.log", "w") as log:
             self.keeper = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         wait_until(lambda: self.name in Path("/proc/self/mounts").read_text(), f"{self.name} is mounted")

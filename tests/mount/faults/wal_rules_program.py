@@ -13,6 +13,7 @@ import json
 import mmap
 import os
 import sqlite3
+import struct
 import sys
 
 PAUSED = "paused"
@@ -20,9 +21,13 @@ ROWS = 40
 PENDING_BYTE = 0x40000000
 LOCK_KINDS = {fcntl.F_RDLCK: "shared", fcntl.F_WRLCK: "exclusive", fcntl.F_UNLCK: "unlock"}
 SYNC_FILE_RANGE_WRITE_AND_WAIT = 7
+RESET_BYTES = 3
+MAX_FRAME_OFFSET, ATTEMPTED_OFFSET = 16, 128  # in the index
+MARK = "user.kv.mapped"
 
 libc = ctypes.CDLL(None)
 Fcntl = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_void_p)
+Ftruncate = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_int, ctypes.c_int64)
 
 
 class Flock(ctypes.Structure):
@@ -32,7 +37,7 @@ class Flock(ctypes.Structure):
 class Vfs(ctypes.Structure):
     """The start of struct sqlite3_vfs."""
     _fields_ = [("numbers", ctypes.c_int * 3), ("pointers", ctypes.c_void_p * 16),
-                ("xSetSystemCall", ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_char_p, Fcntl))]
+                ("xSetSystemCall", ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_char_p, ctypes.c_void_p))]
 
 
 def send(value):
@@ -43,31 +48,61 @@ class Steps:
     def __init__(self, path):
         self.path, self.connections, self.fds = path, {}, {}
         self.lock_calls, self.breakpoint, self.parameters = [], None, ""
-        self.hook = Fcntl(self.on_fcntl)
+        self.hooks = []
+        self.replace_system_call(b"fcntl", Fcntl(self.on_fcntl))
+
+    def replace_system_call(self, name, hook):
+        self.hooks.append(hook)
         library = ctypes.CDLL("libsqlite3.so.0")
         library.sqlite3_vfs_find.restype = ctypes.POINTER(Vfs)
         vfs = library.sqlite3_vfs_find(None)
-        assert vfs.contents.xSetSystemCall(vfs, b"fcntl", self.hook) == sqlite3.SQLITE_OK
+        assert vfs.contents.xSetSystemCall(vfs, name, hook) == sqlite3.SQLITE_OK
 
     # --- pausing SQLite ---
 
     def on_fcntl(self, fd, command, argument):
-        if command == fcntl.F_SETLK:
-            lock = Flock.from_address(argument)
-            call = f"{LOCK_KINDS[lock.kind]} {lock.start}"
-            if self.breakpoint in (call, len(self.lock_calls)):
-                self.breakpoint = None
-                send(PAUSED)
-                sys.stdin.readline()
-            self.lock_calls.append(call)
-        return libc.fcntl(fd, command, ctypes.c_void_p(argument))
+        if command != fcntl.F_SETLK:
+            return libc.fcntl(fd, command, ctypes.c_void_p(argument))
+        lock = Flock.from_address(argument)
+        call = f"{LOCK_KINDS[lock.kind]} {lock.start}"
+        self.pause_at(call, len(self.lock_calls))
+        self.lock_calls.append(call)
+        result = libc.fcntl(fd, command, ctypes.c_void_p(argument))
+        self.pause_at(f"the return from {call}")
+        return result
+
+    def pause_at(self, *names):
+        if self.breakpoint in names:
+            self.breakpoint = None
+            send(PAUSED)
+            sys.stdin.readline()
 
     def pause_before(self, call):
-        """`call` is a description such as "unlock 120", or the number of lock calls to let pass."""
+        """`call` is "unlock 120", "the return from shared 128" or the like, or the number of lock calls to let pass."""
         self.lock_calls, self.breakpoint = [], call
 
     def list_lock_calls(self):
         return self.lock_calls
+
+    # --- other libraries and careless programs ---
+
+    def reset_to(self, reset_bytes):
+        """Imitates a library whose reset leaves that many null bytes in the index."""
+        def on_ftruncate(fd, size):
+            for step in (0, reset_bytes) if size == RESET_BYTES else (size,):
+                os.ftruncate(fd, step)
+            return 0
+        self.replace_system_call(b"ftruncate", Ftruncate(on_ftruncate))
+
+    def unlock_index(self):
+        """Ends the locks on the index without SQLite's knowledge, as a copy of the directory does."""
+        os.close(os.open(f"{self.path}-shm", os.O_RDONLY))
+
+    def fork(self):
+        """The child takes over the connections, but inherits no lock."""
+        if os.fork():
+            os._exit(0)
+        return os.getpid()
 
     # --- SQL ---
 
@@ -180,6 +215,29 @@ class Steps:
 
     def index_bytes(self):
         return os.path.getsize(f"{self.path}-shm")
+
+    def get_mark(self):
+        return int(os.getxattr(f"{self.path}-shm", MARK))
+
+    def set_mark(self, value):
+        os.setxattr(self.open("-shm"), MARK, b"%d" % value)
+
+    def index_start(self):
+        return list(os.pread(self.open("-shm"), mmap.PAGESIZE, 0))
+
+    def try_write_index(self, data):
+        try:
+            os.pwrite(self.open("-shm"), bytes(data), 0)
+            os.fsync(self.open("-shm"))
+        except OSError:
+            return False
+        return True
+
+    def unattempted_frames(self):
+        """Returns how many frames no checkpoint can have copied. sqlite3_snapshot_open relies on that."""
+        head = bytes(self.index_start())
+        frames, attempted = (struct.unpack_from("I", head, at)[0] for at in (MAX_FRAME_OFFSET, ATTEMPTED_OFFSET))
+        return frames - attempted
 
     def try_read(self, suffix):
         try:

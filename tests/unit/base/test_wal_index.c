@@ -9,6 +9,7 @@
 #include <cmocka.h>
 
 enum { PAGE_BYTES = 4096, FLAG = 4, IS_INIT = 12, MAX_FRAME = 16, BACKFILL = 96, MARK_1 = 104, MARK_2 = 108 };
+enum { ATTEMPTED = 128 };
 enum { LOCK_MARK_1 = WAL_READER_0 << 1, ALL_MARKS = WAL_MARKS | WAL_RESTART };
 
 static struct {
@@ -216,6 +217,68 @@ static void a_restart_that_was_not_published_invalidates_the_header(void **state
     assert_true(grant(0, true));
 }
 
+static void a_recovery_that_was_not_published_invalidates_the_header(void **)
+{
+    f.stored[BACKFILL] = 9;
+    read_page();
+    grant(WAL_WRITE, true);
+    grant(WAL_RECOVER, true);
+    change_header(1);
+    f.page[BACKFILL] = 0;
+    write_back(0);
+
+    f.held = WAL_WRITE;
+    wal_index_skip_release(&f.index, WAL_RECOVER);
+    release(WAL_WRITE);
+    assert_int_equal(f.stored[BACKFILL], 9);
+    assert_int_equal(f.stored[IS_INIT], 0);
+}
+
+static void a_checkpoint_replaces_its_announced_attempt_by_the_real_one(void **)
+{
+    f.stored[MAX_FRAME] = 9;
+    store(wal_index_make_attempt(f.stored));
+    assert_int_equal(f.stored[ATTEMPTED], 9);
+
+    grant(WAL_READER_0, true);
+    f.page[ATTEMPTED] = 5;
+    write_back(0);
+    release(WAL_READER_0);
+    assert_int_equal(f.stored[ATTEMPTED], 5);
+}
+
+static bool rejects_page(struct wal_users users)
+{
+    return wal_index_rejects_write(stored_head(), users, (struct wal_write){0, bytes_make(f.page, sizeof f.page)});
+}
+
+static void a_whole_page_is_rejected_if_it_may_undo_a_change(void **)
+{
+    const struct wal_users reader = {LOCK_MARK_1, LOCK_MARK_1, .others = WAL_IN_USE};
+    const struct wal_users only_reader = {LOCK_MARK_1, LOCK_MARK_1, .others = 0};
+    assert_false(rejects_page(reader));
+    store(wal_index_make_magic());
+    assert_true(rejects_page(reader));
+    assert_false(rejects_page(only_reader));
+
+    f.stored[MAX_FRAME] = 7;
+    assert_true(rejects_page(only_reader));
+    assert_false(rejects_page((struct wal_users){0}));
+    assert_false(rejects_page((struct wal_users){WAL_IN_USE, WAL_IN_USE, .others = 0}));
+    assert_false(rejects_page((struct wal_users){WAL_WRITE, WAL_WRITE, .others = WAL_IN_USE}));
+}
+
+static void no_write_under_the_rules_is_a_whole_page(void **)
+{
+    char scratch[WAL_HEAD_BYTES];
+    assert_false(wal_index_is_whole_page(wal_index_make_magic()));
+    for (unsigned due = 0; due < 2 * WAL_DATABASE; due++) {
+        struct wal_write write = {0};
+        while ((write = wal_index_next_write(&f.index, due, write.offset + write.data.len, scratch)).data.len)
+            assert_false(wal_index_is_whole_page(write));
+    }
+}
+
 static void an_exclusive_lock_on_the_database_guards_the_whole_index(void **state)
 {
     (void)state;
@@ -269,12 +332,13 @@ static void a_lost_lock_on_the_database_keeps_its_mode(void **state)
     assert_int_equal(wal_index_encode_mode(120, 120, false), 120);
 }
 
-static void a_reset_ends_with_the_in_use_lock_on_three_bytes(void **state)
+static void a_reset_is_known_by_its_lock_and_by_the_name_or_the_size(void **)
 {
-    (void)state;
-    assert_true(wal_index_is_reset(WAL_IN_USE, 3));
-    assert_false(wal_index_is_reset(WAL_IN_USE, PAGE_BYTES));
-    assert_false(wal_index_is_reset(WAL_IN_USE | WAL_WRITE, 3));
+    assert_true(wal_index_is_reset(WAL_IN_USE, false, 3));
+    assert_true(wal_index_is_reset(WAL_IN_USE, true, 0));
+    assert_true(wal_index_is_reset(WAL_IN_USE, true, PAGE_BYTES));
+    assert_false(wal_index_is_reset(WAL_IN_USE, false, 0));
+    assert_false(wal_index_is_reset(WAL_IN_USE | WAL_WRITE, true, 3));
 }
 
 int main(void)
@@ -289,11 +353,15 @@ int main(void)
         cmocka_unit_test_setup(a_writer_whose_page_was_never_requested_publishes_no_valid_header, setup),
         cmocka_unit_test_setup(a_restart_publishes_its_header_and_keeps_the_flag, setup),
         cmocka_unit_test_setup(a_restart_that_was_not_published_invalidates_the_header, setup),
+        cmocka_unit_test_setup(a_recovery_that_was_not_published_invalidates_the_header, setup),
+        cmocka_unit_test_setup(a_checkpoint_replaces_its_announced_attempt_by_the_real_one, setup),
+        cmocka_unit_test_setup(a_whole_page_is_rejected_if_it_may_undo_a_change, setup),
+        cmocka_unit_test_setup(no_write_under_the_rules_is_a_whole_page, setup),
         cmocka_unit_test_setup(an_exclusive_lock_on_the_database_guards_the_whole_index, setup),
         cmocka_unit_test_setup(a_checkpoint_beside_an_unpublished_header_is_refused_once, setup),
         cmocka_unit_test_setup(a_checkpoint_after_a_publication_is_not_refused, setup),
         cmocka_unit_test(a_lost_lock_on_the_database_keeps_its_mode),
-        cmocka_unit_test(a_reset_ends_with_the_in_use_lock_on_three_bytes),
+        cmocka_unit_test(a_reset_is_known_by_its_lock_and_by_the_name_or_the_size),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
