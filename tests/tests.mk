@@ -181,7 +181,7 @@ stress: all
 # others. ON=lock-timeout waits out the minute for which a host may wait for shared memory. ON=large-fleet, ON=bucket
 # and ON=s3 need root, so they run only if named. DISK_MB_PER_S puts the nodes of the first part on slow disks.
 SOAK_TOOLS = $(filter uv go go-modcacherw cargo yarn venv conda bazel,$(ON))
-SOAK_DATABASES = $(filter sqlite wal lmdb diskcache pnpm,$(ON))
+SOAK_DATABASES = $(filter sqlite resets lockless wal lmdb diskcache pnpm,$(ON))
 SOAK_PROGRAMS = $(filter-out bucket s3 fleet large-fleet packages databases lock-timeout $(SOAK_TOOLS) $(SOAK_DATABASES),$(ON))
 SOAK_SECONDS = $(if $(SECONDS),--seconds '$(SECONDS)')
 run_soak = KV_BIN='$(CURDIR)/$(BIN)' SAN='$(SAN)' /usr/bin/python3 -B tests/soak/$1.py --seed '$(RUN_SEED)'

@@ -8,6 +8,8 @@ when it starts to use the database, and each number once the program has reporte
 WRONG_DATA_STATUS if it reads wrong data.
 """
 import contextlib
+import ctypes
+import fcntl
 import json
 import os
 import random
@@ -29,6 +31,7 @@ WRONG_DATA_STATUS = 3
 LOCK_TIMEOUT_S = 60
 COMMIT_GAP_MAX_S = 0.1
 PACKAGES_PER_CHECK = 200  # in one `pnpm install`
+SQLITE_RESET_BYTES, RESET_SIZES = 3, (0, 3, 100, 32768)  # of the index
 SMALL_BYTES, LARGE_BYTES, LARGE_SHARE = 2000, 40_000, 0.05  # diskcache puts a large value into a separate file
 
 
@@ -37,6 +40,7 @@ class Settings(NamedTuple):
     directory: str  # on the mount
     home: str  # a local directory that only this process uses
     registry: str
+    guard: str  # a local file that all jobs share; see Lockless
     earlier: list  # numbers that were acknowledged before the job started, and which it must find
 
 
@@ -55,6 +59,21 @@ def check_sqlite_file(path):
             yield f"the journal mode is {mode}, but the test is meant for WAL"
         if (rows := connection.execute("PRAGMA integrity_check").fetchall()) != [("ok",)]:
             yield f"PRAGMA integrity_check: {rows[0][0]}"
+
+
+class Vfs(ctypes.Structure):
+    """The start of struct sqlite3_vfs."""
+    _fields_ = [("numbers", ctypes.c_int * 3), ("pointers", ctypes.c_void_p * 16),
+                ("xSetSystemCall", ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_char_p, ctypes.c_void_p))]
+
+
+def replace_system_call(name, function, *types):
+    """Replaces it within SQLite. Returns an object that the caller must keep while SQLite runs."""
+    hook, library = ctypes.CFUNCTYPE(ctypes.c_int, *types)(function), ctypes.CDLL("libsqlite3.so.0")
+    library.sqlite3_vfs_find.restype = ctypes.POINTER(Vfs)
+    vfs = library.sqlite3_vfs_find(None)
+    assert vfs.contents.xSetSystemCall(vfs, name, hook) == sqlite3.SQLITE_OK
+    return hook
 
 
 class Database:
@@ -110,6 +129,75 @@ class Sqlite(Database):
         (commits, rows), = self.connection.execute("SELECT commits, (SELECT count(*) FROM entries) FROM counter")
         if commits != rows:
             yield f"the counter is {commits}, but there are {rows} rows"
+
+
+class Resets(Sqlite):
+    """Each job imitates a library whose reset of the index leaves some other number of null bytes."""
+
+    def __init__(self, settings):
+        self.hook = replace_system_call(b"ftruncate", self.on_ftruncate, ctypes.c_int, ctypes.c_int64)
+        super().__init__(settings)
+
+    @staticmethod
+    def on_ftruncate(fd, size):
+        try:
+            for step in (0, random.choice(RESET_SIZES)) if size == SQLITE_RESET_BYTES else (size,):
+                os.ftruncate(fd, step)
+        except OSError:
+            return -1
+        return 0
+
+
+class Lockless(Sqlite):
+    """After its open, each job loses its locks: it closes descriptors of its files, or forks and lets the parent exit.
+
+    Another job may then take itself for the only user. On a local disk too, that corrupts the database if it deletes
+    the WAL, or if it resets the index during a transaction. So these jobs keep the WAL and the index, and a local lock
+    keeps their opens and closes apart from transactions.
+    """
+
+    def __init__(self, settings):
+        self.hook = replace_system_call(b"unlink", self.on_unlink, ctypes.c_char_p)
+        self.settings = settings
+        with self.guard(fcntl.LOCK_EX):
+            super().__init__(settings)
+
+    @staticmethod
+    def on_unlink(path):
+        return 0 if path.endswith((b"-wal", b"-shm")) else ctypes.CDLL(None).unlink(path)
+
+    @contextlib.contextmanager
+    def guard(self, mode):
+        with open(self.settings.guard, "ab") as file:
+            fcntl.flock(file, mode)
+            yield
+
+    def run_job(self, numbers):
+        suffixes = random.Random(numbers[0]).choice([["-shm"], ["", "-wal", "-shm"], None])
+        if suffixes is None:
+            self.fork()
+        for suffix in suffixes or []:
+            os.close(os.open(self.path + suffix, os.O_RDONLY))
+        super().run_job(numbers)
+
+    @staticmethod
+    def fork():
+        """The parent must report the child's exit status, so it only closes its files, as its exit would."""
+        if child := os.fork():
+            os.closerange(3, os.sysconf("SC_OPEN_MAX"))
+            os._exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+
+    def get(self, number):
+        with self.guard(fcntl.LOCK_SH):
+            return super().get(number)
+
+    def put(self, number):
+        with self.guard(fcntl.LOCK_SH):
+            super().put(number)
+
+    def close(self):
+        with self.guard(fcntl.LOCK_EX):
+            super().close()
 
 
 class Wal(Database):
@@ -264,7 +352,8 @@ class Pnpm(Database):
         return check_sqlite_file(self.index_path())
 
 
-DATABASES = {"sqlite": Sqlite, "wal": Wal, "lmdb": Lmdb, "diskcache": Diskcache, "pnpm": Pnpm}
+DATABASES = {"sqlite": Sqlite, "resets": Resets, "lockless": Lockless, "wal": Wal, "lmdb": Lmdb, "diskcache": Diskcache,
+             "pnpm": Pnpm}
 
 
 def check(database, unfinished_jobs):

@@ -1,8 +1,11 @@
 """make soak ON=databases: SQLite in WAL mode, LMDB, diskcache and pnpm lose no commit when hosts share their files.
 
 The store has two shards with a replica each, and each mount is a host. Every host runs short jobs of each program on
-that program's one database (database_jobs.py). The program `wal` has long-lived processes instead (wal_load.py). These
-faults occur in turn, each just after a job opens its database or a writer of `wal` gets its lock:
+that program's one database (database_jobs.py). The program `wal` has long-lived processes instead (wal_load.py). Two
+programs are variants of `sqlite`: `resets` imitates libraries that reset the index to other sizes, and the jobs of
+`lockless` lose their locks by closing a file or by a fork.
+
+These faults occur in turn, each just after a job opens its database or a writer of `wal` gets its lock:
 
     host        a host's jobs, daemon and keeper are killed, and nothing is written back; the host then mounts again
     cut         the first host cannot reach the store for longer than its lease, and then returns
@@ -119,6 +122,7 @@ class Trial:
         self.hosts = [Host(mount) for mount in store.mounts]
         self.acknowledged = set()
         self.registry = serve_packages(self.acknowledged)
+        self.guard = str(Path(store.workdir, "guard"))
         self.stopping, self.lock, self.numbers = threading.Event(), threading.Lock(), itertools.count()
         self.commits = {program: [] for program in options.programs}
         self.counts = collections.Counter()  # by (program, column of the report)
@@ -136,7 +140,7 @@ class Trial:
             earlier = [commit.number for commit in self.commits[program][-1:]]
         with tempfile.TemporaryDirectory(dir=self.store.workdir, ignore_cleanup_errors=True) as home, \
                 tempfile.TemporaryFile("w+", dir=home, errors="replace") as errors:
-            settings = Settings(program, f"{host.mount.path}/{program}", home, self.registry, earlier)
+            settings = Settings(program, f"{host.mount.path}/{program}", home, self.registry, self.guard, earlier)
             with host.running(program, self.results, command_for("job", settings, numbers), stdin=subprocess.DEVNULL,
                               stderr=errors) as job:
                 for line in job.process.stdout:
@@ -284,7 +288,7 @@ class Trial:
 
     def check_database(self, program, mount):
         home = tempfile.mkdtemp(dir=self.store.workdir)
-        settings = Settings(program, f"{mount.path}/{program}", home, self.registry, [])
+        settings = Settings(program, f"{mount.path}/{program}", home, self.registry, self.guard, [])
         unfinished_jobs = sum(self.counts[program, each] for each in ("killed jobs", "fault errors", "other errors"))
         numbers = "".join(f"{commit.number}\n" for commit in self.commits[program])
         with subprocess.Popen(command_for("check", settings, [unfinished_jobs]), stdin=subprocess.PIPE, text=True,
