@@ -99,6 +99,12 @@ static unsigned compare_attr(struct inode_state *state, const struct inode_event
     bool may_be_foreign = has_changed && !state->is_leased;
     bool keeps_data = state->has_valid_version && kv_attr_keeps_data(attr, state->version) &&
                       mtime_hash == state->mtime_hash && attr->size == state->bytes;
+    /* An inherited state has no version. It has the earlier daemon's mtime, unless no other client could write. */
+    bool is_inherited = !state->version;
+    bool keeps_inherited = is_inherited && (!state->mtime_hash || state->mtime_hash == mtime_hash);
+    if (may_be_foreign && !keeps_data && !keeps_inherited && state->contents != PART_ABSENT)
+        state->lacks_writes = true;
+
     if (perm_hash != state->perm_hash)
         state->perms = PART_STALE;
     if (!S_ISDIR(attr->mode))
@@ -232,6 +238,8 @@ static void on_repaired(struct inode_state *state, unsigned parts)
         state->perms = PART_CURRENT;
     if (parts & INODE_SIZE && state->reply != REPLY_OVERTAKEN)
         state->size = PART_CURRENT;
+    if (parts & INODE_CONTENTS)
+        state->lacks_writes = false;
     if (parts & INODE_CONTENTS && !(parts & INODE_NEW_CONTENTS))
         state->contents = PART_ABSENT;
     else if (parts & INODE_CONTENTS && state->contents == PART_STALE)
@@ -340,6 +348,7 @@ static unsigned handle_event(struct inode_state *state, const struct inode_event
         break;
     case INODE_DROP_DONE:
         state->contents = state->contents == PART_DROPPING ? PART_ABSENT : state->contents;
+        state->lacks_writes &= state->contents != PART_ABSENT;
         break;
     case INODE_REPAIRED:
         on_repaired(state, event->parts);
@@ -389,6 +398,17 @@ unsigned inode_state_stale(const struct inode_state *state)
     bool has_old_contents = state->contents == PART_STALE || state->contents == PART_DROPPING;
     return (state->perms == PART_STALE ? INODE_PERMS : 0) | (state->size == PART_STALE ? INODE_SIZE : 0) |
            (has_old_contents ? INODE_CONTENTS : 0) | (state->reply == REPLY_OVERTAKEN ? INODE_REPLY : 0);
+}
+
+/* Before Linux 6.16, a drop does not wait for a write-back that the kernel has queued already. */
+bool inode_state_may_lack_writes(const struct inode_state *state)
+{
+    return state->lacks_writes || state->contents == PART_ABSENT;
+}
+
+uint32_t inode_state_save_mtime(const struct inode_state *state)
+{
+    return state->lacks_writes ? UINT32_MAX : state->mtime_hash;
 }
 
 bool inode_state_may_complete(const struct inode_state *state)

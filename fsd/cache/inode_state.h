@@ -103,6 +103,7 @@ struct inode_state {
     bool has_completed : 1;       /* an empty READDIR reply has been sent */
     bool has_late_completer : 1;  /* the last one was not safe (rule 9), and `completer` may not have resumed */
     bool has_valid_version : 1;   /* the store cannot have lost the write of `version`, and reused that number */
+    bool lacks_writes : 1;        /* a page may be older than a write by another client */
     bool is_leased : 1; /* the mount would have learned of any change by another client since the newest reply */
 };
 
@@ -151,6 +152,12 @@ unsigned inode_state_step(struct inode_state *state, const struct inode_event *e
 
 /* Returns the parts that need a repair. */
 unsigned inode_state_stale(const struct inode_state *state);
+
+/* Returns whether a page that the kernel writes back may be older than a write by another client. Without a lease, that
+ * covers only the writes up to the newest reply. */
+bool inode_state_may_lack_writes(const struct inode_state *state);
+/* Returns the mtime_hash with which a successor restores that knowledge. */
+uint32_t inode_state_save_mtime(const struct inode_state *state);
 
 /* Returns whether a listing may end with the empty reply, provided that the previous completer has resumed. */
 bool inode_state_may_complete(const struct inode_state *state);

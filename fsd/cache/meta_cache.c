@@ -431,7 +431,7 @@ struct meta_cache_request meta_cache_on_request(struct meta_cache *cache, const 
 static bool is_rejection(int error)
 {
     return error == -ENOENT || error == -EEXIST || error == -ENOTEMPTY || error == -ENOTDIR || error == -EISDIR ||
-           error == -ENODATA || error == -EINVAL || error == -ESTALE || error == -EACCES;
+           error == -ENODATA || error == -EINVAL || error == -ESTALE || error == -EACCES || error == KV_CONFLICT;
 }
 
 static void apply_error(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply)

@@ -276,6 +276,8 @@ uint64_t meta_cache_write_value(struct meta_cache *cache, const struct kv_reques
     discard_fetched(cache, inode);
     if (!has_data && request->op != KV_OP_SETATTR)
         meta_cache_drop_value(cache, inode);
+    else if (request->options & KV_OPT_OLD) /* the node stores only some of these bytes */
+        drop_written(cache, inode, request);
     else if (!writes->in_flight)
         apply_in_order(cache, inode, request, inode->attr.size);
     else if (are_all_buffered && inode->has_sent_size)

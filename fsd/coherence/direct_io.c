@@ -2,7 +2,6 @@
 
 #include "fsd/cache/quiet_time.h"
 #include "fsd/coherence/attr_barrier.h"
-#include "fsd/keeper/records.h"
 #include "fsd/state/fs.h"
 #include "kvcore/client/client.h"
 
@@ -46,6 +45,11 @@ bool direct_io_is_needed(struct fs *fs, const struct open_inode *inode, int flag
     return (flags & O_ACCMODE) != O_RDONLY || !is_quiet(fs, inode);
 }
 
+bool direct_io_covers_writers(const struct fs *fs)
+{
+    return fs_has_handles(fs) && fs->conn->features.can_map_direct && !fs->conn->features.has_direct_map_bug;
+}
+
 /* Counts from 1, because 0 means never in struct lookup_entry. */
 static uint32_t minute_now(const struct fs *fs) { return 1 + (uint32_t)(uv_now(fs->deadlines.timer.loop) / 60000); }
 
@@ -68,31 +72,13 @@ static bool invalidate_range(struct fs *fs, uint64_t id, uint64_t offset, uint64
     return notifier_inode(fs->notifier, id, true);
 }
 
-/* No write-back covers an append, which is beyond the kernel's size. open(2) warns against mappings with O_DIRECT. */
-int direct_io_begin_write(const struct fs_call *call, struct bytes data)
-{
-    if (call->flags & (O_APPEND | O_DIRECT) || !lookup_counts_paged(&call->fs->inodes, call->id))
-        return 0;
-    return pending_writes_add(&call->fs->direct_io->pending, call, call->id, call->offset, data);
-}
-
 bool direct_io_on_written(const struct fs_call *call, uint64_t offset, uint64_t size)
 {
     struct fs *fs = call->fs;
     bool is_queued = invalidate_range(fs, call->id, offset, size);
-    pending_writes_end(&fs->direct_io->pending, call, is_queued);
     bool waits = is_queued && fs->direct_io->waiting < fs->direct_io->waiting_max;
     fs->direct_io->waiting += waits;
     return waits;
 }
 
 void direct_io_on_notified(struct direct_io *direct_io) { direct_io->waiting--; }
-
-void direct_io_on_dropped(struct fs *fs)
-{
-    struct pending_writes *writes = &fs->direct_io->pending;
-    if (writes->has_records)
-        records_append(fs->journal, RECORD_RANGES_DROPPED, 0, 0);
-    writes->has_records = false;
-    pending_writes_on_dropped(writes);
-}

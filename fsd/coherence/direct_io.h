@@ -23,7 +23,6 @@
 #ifndef KV_FSD_COHERENCE_DIRECT_IO_H
 #define KV_FSD_COHERENCE_DIRECT_IO_H
 
-#include "fsd/cache/pending_writes.h"
 #include "fsd/fuse/kernel_reply.h"
 
 struct client;
@@ -37,11 +36,12 @@ enum { DIRECT_IO_COLD_MINUTES = 2 };
 struct direct_io {
     unsigned waiting, waiting_max; /* the number of direct writes that wait for the notifier, and its limit */
     const struct client *client;   /* borrowed; NULL for an embedded store */
-    struct pending_writes pending;
 };
 
 /* Returns whether a new handle with these open(2) flags gets FOPEN_DIRECT_IO. */
 bool direct_io_is_needed(struct fs *fs, const struct open_inode *inode, int flags);
+/* Returns whether every handle with O_RDWR gets it. Such a handle then reads pages only for a mapping or splice(2). */
+bool direct_io_covers_writers(const struct fs *fs);
 /* Call this for each new version of an inode that the kernel references. */
 void direct_io_record_version(struct fs *fs, const struct kv_attr *attr);
 
@@ -51,13 +51,9 @@ static inline bool direct_io_is_direct(const struct kernel_file *file) { return 
 /* Records that the page cache may get data of this file, unless the read or write is direct. */
 void direct_io_record_buffered(struct fs *fs, uint64_t id, const struct kernel_file *file);
 
-/* Call this before a direct write is sent or buffered. Returns -ENOMEM on failure. */
-int direct_io_begin_write(const struct fs_call *call, struct bytes data);
 /* Call this after each successful direct write. If it returns true, wait for the notifier (fs_await_kernel), call
  * direct_io_on_notified, and only then reply to the write. */
 bool direct_io_on_written(const struct fs_call *call, uint64_t offset, uint64_t size);
 void direct_io_on_notified(struct direct_io *direct_io);
-/* Call this when the notifier has drained. */
-void direct_io_on_dropped(struct fs *fs);
 
 #endif

@@ -22,45 +22,24 @@ enum { FAILURE_LINE_MS = 1000, FAILURE_BURST_LINES = 256, FAILURE_FILE_BURST_LIN
 /* --- what the mount's locks cover --- */
 
 struct lock_search {
-    uint64_t start, end, file_bytes;
-    bool has_record_lock, has_partial_page, has_exclusive_cover;
+    uint64_t file_bytes;
+    bool has_partial_page;
 };
 
-static bool note_lock(void *user, uint64_t id, const struct lock_spec *lock, bool waits)
+static bool note_lock(void *user, uint64_t, const struct lock_spec *lock, bool)
 {
     struct lock_search *search = user;
     uint64_t page_bytes = (uint64_t)getpagesize();
-    (void)id;
-    (void)waits;
     bool covers_end = (lock->last + 1) % page_bytes == 0 || lock->last + 1 >= search->file_bytes;
-    search->has_record_lock |= lock->kind != LOCK_FLOCK;
-    search->has_partial_page |= lock->start % page_bytes || !covers_end;
-    search->has_exclusive_cover |= !lock->shared && lock->start <= search->start && lock->last >= search->end - 1;
-    return !search->has_partial_page || search->start < search->end;
-}
-
-/* With an empty range, the search stops at the first lock on part of a page. */
-static struct lock_search search_locks(struct fs *fs, const struct locks *locks, uint64_t id, uint64_t start,
-                                       uint64_t end)
-{
-    struct lock_search search = {start, end, .file_bytes = MAX(attr_barrier_state(fs->barrier, id)->bytes, end)};
-    locks_each(locks, id, note_lock, &search);
-    return search;
+    search->has_partial_page = lock->start % page_bytes || !covers_end;
+    return !search->has_partial_page;
 }
 
 static bool has_partial_page(struct fs *fs, const struct locks *locks, uint64_t id, uint64_t write_end)
 {
-    return search_locks(fs, locks, id, write_end, write_end).has_partial_page;
-}
-
-enum mapped_exclusion mapped_files_find_exclusion(struct fs *fs, uint64_t id, uint64_t start, uint64_t end)
-{
-    if (!fs->lock_release)
-        return MAPPED_EXCLUDES_NO_HOST;
-    struct lock_search search = search_locks(fs, &fs->lock_release->held.locks, id, start, end);
-    if (search.has_exclusive_cover)
-        return MAPPED_EXCLUDES_HOSTS;
-    return search.has_record_lock ? MAPPED_EXCLUDES_IF_MARKED : MAPPED_EXCLUDES_NO_HOST;
+    struct lock_search search = {.file_bytes = MAX(attr_barrier_state(fs->barrier, id)->bytes, write_end)};
+    locks_each(locks, id, note_lock, &search);
+    return search.has_partial_page;
 }
 
 /* --- failed write-backs --- */

@@ -15,11 +15,6 @@ int mapped_files_on_failed_write(struct fs *fs, uint64_t id, uint64_t offset, si
 /* Likewise for a write-back that is lost in a crash, and whose range is unknown. The caller logs it. */
 void mapped_files_on_crashed_write(struct fs *fs, uint64_t id);
 
-enum mapped_exclusion { MAPPED_EXCLUDES_NO_HOST, MAPPED_EXCLUDES_IF_MARKED, MAPPED_EXCLUDES_HOSTS };
-
-/* Returns whether the mount's locks keep other hosts from a range of the file. */
-enum mapped_exclusion mapped_files_find_exclusion(struct fs *fs, uint64_t id, uint64_t start, uint64_t end);
-
 /* Call this before call->saved_request, a lock request, is first sent. Marks the file if the request completes a reset
  * of its shared memory, which counts as the first write-back. */
 void mapped_files_begin_lock(struct fs_call *call);

@@ -4,9 +4,8 @@
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/direct_io.h"
 #include "fsd/ops/caller.h"
-#include "fsd/ops/mapped_files.h"
+#include "fsd/ops/mapped_write.h"
 #include "fsd/ops/paged_write.h"
-#include "fsd/ops/wal_pages.h"
 #include "fsd/request/call.h"
 #include "fsd/state/control_inodes.h"
 #include "fsd/writeback/writeback.h"
@@ -26,8 +25,8 @@ static const off_t MAX_OFFSET = VALUE_BYTES_MAX;
  * must not wait (direct_io.h). */
 static bool awaits_stale_pages(const struct fs_call *call)
 {
-    return !call->is_mapped && (attr_barrier_may_zero(call->fs->barrier, call->id) ||
-                                (!(call->flags & O_DIRECT) && (!(call->flags & O_APPEND) || call->is_aborted)));
+    return attr_barrier_may_zero(call->fs->barrier, call->id) ||
+           (!(call->flags & O_DIRECT) && (!(call->flags & O_APPEND) || call->is_aborted));
 }
 
 static const struct kv_request *reply_to_write(struct fs_call *call, const struct kv_reply *reply)
@@ -53,16 +52,6 @@ static const struct kv_request *finish_paged_write(struct fs_call *call, const s
     return NULL;
 }
 
-/* The write-back of a mapping neither holds the inode's lock nor changes the kernel's size. */
-static const struct kv_request *finish_mapped_write(struct fs_call *call, const struct kv_reply *reply)
-{
-    struct kv_reply result = *reply;
-    if (reply->error)
-        result.error = mapped_files_on_failed_write(call->fs, call->id, call->offset, call->size, reply->error);
-    fs_record_write(call, reply, 0);
-    return reply_to_write(call, &result);
-}
-
 static const struct kv_request *finish_notified_write(struct fs_call *call, const struct kv_reply *reply)
 {
     direct_io_on_notified(call->fs->direct_io);
@@ -75,8 +64,6 @@ static const struct kv_request *finish_notified_write(struct fs_call *call, cons
 static const struct kv_request *reply_to_direct_write(struct fs_call *call, const struct kv_reply *reply,
                                                       uint64_t offset, uint64_t size)
 {
-    if (reply->error)
-        pending_writes_end(&call->fs->direct_io->pending, call, false);
     if (reply->error || !direct_io_on_written(call, offset, size))
         return reply_to_write(call, reply);
     /* Until then, the reply to a lookup or getattr must not give the kernel the new size. */
@@ -136,16 +123,15 @@ static void drop_setid(struct kernel_request *req, struct kv_request *request, u
     }
 }
 
-/* Buffers a write, unless it must be synchronous. The kernel already writes back a mapping in the
- * background, and msync(2) relies on the reply. With `needs_groups`, the store decides whether the caller may keep
+/* Buffers a write, unless it must be synchronous. With `needs_groups`, the store decides whether the caller may keep
  * S_ISGID. */
 static bool buffer_write(struct kernel_request *req, uint64_t id, struct bytes data, off_t offset,
                          struct kernel_file *file, bool needs_groups)
 {
     struct fs *fs = fs_of(req);
     uint64_t handle = open_files_find_writeback(&fs->open_files, file->fh);
-    if (!fs->buffers_writes || !handle || file->writepage || file->flags & (O_SYNC | O_DSYNC | O_DIRECT) ||
-        fs->setid_pending_id == id || offset > MAX_OFFSET - (off_t)data.len)
+    if (!fs->buffers_writes || !handle || file->flags & (O_SYNC | O_DSYNC | O_DIRECT) || fs->setid_pending_id == id ||
+        offset > MAX_OFFSET - (off_t)data.len)
         return false;
     struct kv_request request = {.op = file->flags & O_APPEND ? KV_OP_APPEND : KV_OP_WRITE,
                                  .options = req->drops_setid ? KV_OPT_DROP_SETID : 0,
@@ -172,15 +158,12 @@ static bool is_direct_handle(struct kernel_request *req)
 
 static fs_finish *choose_write_finish(const struct kernel_file *file)
 {
-    if (file->writepage)
-        return finish_mapped_write;
     if (paged_write_is_paged(file))
         return finish_paged_write;
     return file->flags & O_APPEND ? finish_direct_append : finish_direct_write;
 }
 
-/* The write-back of a mapping always uses its offset. */
-static bool is_append(const struct kernel_file *file) { return file->flags & O_APPEND && !file->writepage; }
+static bool is_append(const struct kernel_file *file) { return file->flags & O_APPEND; }
 
 /* Whether the file has set-id bits that a write must clear, and for which the kernel has sent no setattr. */
 enum setid_bits { SETID_NONE, SETID_PRESENT, SETID_UNKNOWN };
@@ -204,7 +187,6 @@ static void send_write(struct fs_call *call, const struct kernel_file *file, uin
      * kernel computed its offset. */
     struct kv_request request = {.op = is_append(file) ? KV_OP_APPEND : KV_OP_WRITE,
                                  .inode = kv_ref_id(call->id),
-                                 .is_background = file->writepage,
                                  .value = data,
                                  .offset = is_append(file) ? 0 : offset};
     writeback_add_condition(call->fs, &request);
@@ -231,7 +213,7 @@ static bool begin_paged_write(struct kernel_request *req, uint64_t id, struct by
 {
     if (!paged_write_begin(req, id, (uint64_t)offset, data))
         return false;
-    pending_writes_on_fill(&fs_of(req)->direct_io->pending, id, (uint64_t)offset, data.len);
+    twins_record(&fs_of(req)->twins, id, (uint64_t)offset, data.len, &data, 1);
 
     if (!buffer_write(req, id, data, offset, file, false))
         return true;
@@ -239,11 +221,10 @@ static bool begin_paged_write(struct kernel_request *req, uint64_t id, struct by
     return false;
 }
 
-/* Buffers or sends a write, and replies to it now or later. There are three kinds:
+/* Buffers or sends a write, and replies to it now or later. There are two kinds:
  *
  *   paged    a write(2) through the page cache (paged_write.h)
  *   direct   a write(2) that bypasses the page cache, so its reply may wait for a drop of pages (direct_io.h)
- *   mapped   the write-back of a mapping, which is never buffered
  */
 static void write_data(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
                        struct kernel_file *file)
@@ -262,13 +243,6 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
     if (is_direct)
         attr_barrier_note(fs->barrier, id, INODE_DIRECT_WRITE);
 
-    /* The head of SQLite's shared index is not written back, but published at the unlock (rule 2 in wal_index.h). */
-    size_t skipped = file->writepage ? wal_pages_capture(fs, id, (uint64_t)offset, bytes) : 0;
-    if (skipped && skipped == size) {
-        kernel_reply_write(req, size);
-        return;
-    }
-
     /* A direct write needs a call even if it is buffered, because its reply may wait for the notifier. */
     struct fs_call *call = fs_call(req, choose_write_finish(file), id);
     if (!call)
@@ -277,11 +251,6 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
     call->offset = (uint64_t)offset;
     call->size = size;
     call->flags = file->flags;
-    call->is_mapped = file->writepage;
-    if (is_direct && direct_io_begin_write(call, bytes) < 0) {
-        fs_resume(call, NULL, -ENOMEM);
-        return;
-    }
 
     /* A write that must clear set-id bits is not buffered if the file is known to have some. */
     enum setid_bits setid = find_setid_bits(req, id);
@@ -294,7 +263,7 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
 
     /* The kernel may have split a paged append, and no other client's write may come between the parts. */
     bool is_paged_append = is_paged && is_append(file);
-    send_write(call, file, (uint64_t)offset + skipped, bytes_make(data + skipped, size - skipped), setid);
+    send_write(call, file, (uint64_t)offset, bytes, setid);
     if (is_paged_append)
         paged_write_on_append(fs, id, (uint64_t)offset, size);
 }
@@ -337,26 +306,12 @@ static bool may_have_capability(struct kernel_request *req)
     return !inode->has_no_capability;
 }
 
-static void write_mapped(struct kernel_request *req, uint64_t ino, struct bytes data, off_t offset,
-                         struct kernel_file *file)
-{
-    struct buf copy = {0};
-    int rc = pending_writes_apply(&fs_of(req)->direct_io->pending, id_of_ino(ino), (uint64_t)offset, &data, &copy);
-    if (rc < 0) {
-        (void)mapped_files_on_failed_write(fs_of(req), id_of_ino(ino), (uint64_t)offset, data.len, rc);
-        kernel_reply_error(req, -rc);
-    } else {
-        write_data(req, ino, data.data, data.len, offset, file);
-    }
-    buf_close(&copy);
-}
-
 void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
               struct kernel_file *file)
 {
     if (file->writepage) {
-        mapped_files_mark(fs_of(req), id_of_ino(ino), (uint64_t)offset + size);
-        write_mapped(req, ino, bytes_make(data, size), offset, file);
+        direct_io_record_buffered(fs_of(req), id_of_ino(ino), file);
+        mapped_write_start(req, &(struct dirty_pages){id_of_ino(ino), (uint64_t)offset, bytes_make(data, size)});
         return;
     }
     if (!is_direct_handle(req) || !may_have_capability(req)) {
@@ -432,6 +387,8 @@ void op_fallocate(struct kernel_request *req, uint64_t ino, int mode, off_t offs
         kernel_reply_error(req, EOPNOTSUPP);
         return;
     }
+    if (request.options & (KV_OPT_HOLE | KV_OPT_ZERO))
+        twins_record_hole(&fs_of(req)->twins, id_of_ino(ino), request.offset, request.offset + request.length);
     run_at(req, finish_fallocate, id_of_ino(ino), mode & FALLOC_FL_KEEP_SIZE ? 0 : offset + length, &request);
 }
 

@@ -11,6 +11,7 @@
 #include "fsd/coherence/small_reads.h"
 #include "fsd/control/control_files.h"
 #include "fsd/host/inode_probe.h"
+#include "fsd/ops/mapped_write.h"
 #include "fsd/ops/wal_pages.h"
 #include "fsd/request/call.h"
 #include "fsd/request/inode_refresh.h"
@@ -58,10 +59,12 @@ static void record_read(struct kernel_request *req, uint64_t id, uint64_t offset
     attr_barrier_record(fs_of(req)->barrier, id, &read);
 }
 
-static void reply_with_data(struct kernel_request *req, uint64_t id, struct bytes data, bool is_short)
+/* Replies to a READ of `size` bytes at `offset`. */
+static void reply_with_data(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size, struct bytes data)
 {
-    if (is_short)
+    if (data.len < size)
         attr_barrier_on_short_read(fs_of(req)->barrier, id, req->caller.pid);
+    twins_record(&fs_of(req)->twins, id, offset, size, &data, 1);
     kernel_reply_data(req, data.data, data.len);
 }
 
@@ -71,6 +74,8 @@ static const struct kv_request *reply_with_result(struct fs_call *call, const st
         return NULL;
     if (!reply->error && reply->bytes < call->size)
         attr_barrier_on_short_read(call->fs->barrier, call->id, call->req->caller.pid);
+    if (!reply->error)
+        twins_record(&call->fs->twins, call->id, call->offset, call->size, reply->pieces, reply->count);
     return finish_data(call, reply);
 }
 
@@ -90,7 +95,7 @@ static bool reply_with_kept_data(struct kernel_request *req, uint64_t id, uint64
         return false;
     record_read(req, id, offset, size);
     inode_refresh_soon(fs->refresh, id);
-    reply_with_data(req, id, bytes_make(last->data.data, is_short ? last->data.len : size), is_short);
+    reply_with_data(req, id, offset, size, bytes_make(last->data.data, is_short ? last->data.len : size));
     return true;
 }
 
@@ -147,7 +152,7 @@ static void on_size_stored(struct attr_wait *wait)
     if (wait->result == ATTR_WAIT_OUTDATED || (is_short && should_retry(read, data)))
         start_read(read->req, wait->attr.id, wait->read_start, size, read->retry_end_ms);
     else if (data && wait->result != ATTR_WAIT_ABORTED)
-        reply_with_data(read->req, wait->attr.id, bytes_make(data->data, data->len), is_short);
+        reply_with_data(read->req, wait->attr.id, wait->read_start, size, buf_bytes(data));
     else
         kernel_reply_error(read->req, EINTR);
     buf_close(&read->data);
@@ -254,7 +259,6 @@ static const struct kv_request *request_data(struct fs_call *call)
 {
     call->finish = wal_pages_begin_read(call) ? finish_index_read : finish_read;
     record_read(call->req, call->id, call->offset, call->size);
-    pending_writes_on_fill(&call->fs->direct_io->pending, call->id, call->offset, call->size);
     call->saved_request = (struct kv_request){
         .op = KV_OP_READ, .inode = kv_ref_id(call->id), .offset = call->offset, .length = call->size};
     return &call->saved_request;
@@ -315,8 +319,7 @@ static bool reply_with_buffered_data(struct kernel_request *req, uint64_t id, ui
 
     fs->meta_cache.values.hits++;
     record_read(req, id, offset, size);
-    pending_writes_on_fill(&fs->direct_io->pending, id, offset, size);
-    reply_with_data(req, id, buf_bytes(&fs->scratch), is_short);
+    reply_with_data(req, id, offset, size, buf_bytes(&fs->scratch));
     return true;
 }
 
@@ -333,10 +336,12 @@ void op_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset
     if (control_files_read(req, ino, size, offset))
         return;
     direct_io_record_buffered(fs_of(req), id_of_ino(ino), file);
-    if (direct_io_is_direct(file) && writeback_holds_truncation(fs_of(req), id_of_ino(ino)))
-        reply_with_data(req, id_of_ino(ino), bytes_make(NULL, 0), true);
-    else if (direct_io_is_direct(file))
+    if (direct_io_is_direct(file) && writeback_holds_truncation(fs_of(req), id_of_ino(ino))) {
+        attr_barrier_on_short_read(fs_of(req)->barrier, id_of_ino(ino), req->caller.pid);
+        kernel_reply_data(req, NULL, 0);
+    } else if (direct_io_is_direct(file)) {
         direct_read_start(req, id_of_ino(ino), (uint64_t)offset, size, file->flags);
-    else
+    } else if (mapped_write_begin_read(req, id_of_ino(ino), file)) {
         read_pages(req, id_of_ino(ino), (uint64_t)offset, size);
+    }
 }

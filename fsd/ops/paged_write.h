@@ -10,10 +10,7 @@
 #include "fsd/coherence/direct_io.h"
 #include "fsd/state/fs.h"
 
-static inline bool paged_write_is_paged(const struct kernel_file *file)
-{
-    return !direct_io_is_direct(file) && !file->writepage;
-}
+static inline bool paged_write_is_paged(const struct kernel_file *file) { return !direct_io_is_direct(file); }
 
 /* Records that the pages have the data. Fails the write and returns false if the kernel may have zeroed some. */
 bool paged_write_begin(struct kernel_request *req, uint64_t id, uint64_t offset, struct bytes data);

@@ -1,20 +1,16 @@
 #include "fsd/restart/mapped_repeat.h"
 
 #include "fsd/cache/logged_path.h"
-#include "fsd/fuse/kernel_dispatch.h"
 #include "fsd/keeper/slots.h"
-#include "fsd/locks/mapped_mark.h"
 #include "fsd/ops/mapped_files.h"
 #include "fsd/request/call.h"
 #include "fsd/restart/recorder.h"
-#include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 
 #include <inttypes.h>
 #include <stdlib.h>
 
 static const char LOAD_ERROR[] = "its data cannot be loaded from the journal";
-static const char UNLOCKED_ERROR[] = "no lock keeps other hosts from that part of the file";
 
 static void report_loss(struct fs *fs, uint64_t id, const char *reason)
 {
@@ -23,12 +19,6 @@ static void report_loss(struct fs *fs, uint64_t id, const char *reason)
               "file's contents",
               id, logged_path_find(&fs->dentries, id, &path), reason);
     mapped_files_on_crashed_write(fs, id);
-}
-
-static void fail_request(struct kernel_request *req, const char *reason)
-{
-    report_loss(fs_of(req), id_of_ino(req->ino), reason);
-    kernel_reply_error(req, EIO);
 }
 
 /* Returns the slot's whole message, which the caller frees, or NULL. */
@@ -44,55 +34,6 @@ static struct fuse_in_header *load_message(const struct fs *fs, uint32_t number)
     free(message);
     return NULL;
 }
-
-/* --- whether a repeat is safe --- */
-
-static enum mapped_exclusion find_exclusion(struct fs *fs, const struct fuse_in_header *message)
-{
-    const struct fuse_write_in *in = (const void *)(message + 1);
-    if (!fs->backend->shared)
-        return MAPPED_EXCLUDES_HOSTS;
-    return mapped_files_find_exclusion(fs, id_of_ino(message->nodeid), in->offset, in->offset + in->size);
-}
-
-/* The lock is checked again, because the unlock of a shared lock does not wait for write-backs. */
-static const struct kv_request *finish_mark_check(struct fs_call *call, const struct kv_reply *reply)
-{
-    struct kernel_request *req = call->req;
-    if (call->fs->conn->state != KERNEL_CONN_READY) {
-        kernel_reply_error(req, ENOTCONN);
-        return NULL;
-    }
-    struct fuse_in_header *message = load_message(call->fs, req->slot);
-    bool is_mapped = mapped_mark_is_set(reply);
-    kernel_request_set_interrupt(req, NULL, NULL);
-    if (!message)
-        fail_request(req, LOAD_ERROR);
-    else if (reply->error && reply->error != -ENODATA)
-        fail_request(req, error_text(reply->error));
-    else if (!is_mapped || find_exclusion(call->fs, message) == MAPPED_EXCLUDES_NO_HOST)
-        fail_request(req, UNLOCKED_ERROR);
-    else
-        kernel_dispatch_run(req, message);
-    free(message);
-    return NULL;
-}
-
-bool mapped_repeat_defer(struct kernel_request *req, const struct fuse_in_header *message)
-{
-    if (req->opcode != FUSE_WRITE || !req->is_repeated)
-        return false;
-    uint64_t id = id_of_ino(req->ino);
-    const struct kv_request query = mapped_mark_make_query(id);
-    enum mapped_exclusion exclusion = find_exclusion(fs_of(req), message);
-    if (exclusion == MAPPED_EXCLUDES_NO_HOST)
-        fail_request(req, UNLOCKED_ERROR);
-    else if (exclusion == MAPPED_EXCLUDES_IF_MARKED)
-        fs_run(req, finish_mark_check, id, &query);
-    return exclusion != MAPPED_EXCLUDES_HOSTS;
-}
-
-/* --- the takeover --- */
 
 static void report_dropped(void *fs, uint64_t ino)
 {

@@ -4,13 +4,12 @@
  * the page, and the unlock that has caused the write-back would succeed. So the journal saves the whole message
  * (slots.h), and the successor runs it again.
  *
- * The store may have applied the first attempt, and a repeat must not undo a later write of another host. So the write
- * is repeated only if the store is embedded, or the mount's locks still exclude other hosts from its range. Either an
- * exclusive lock covers that range, or the mount has a record lock on a marked file (mapped_files.h). Only the store
- * knows whether the mark has arrived, so the successor queries it. The store rejects the repeat if the locks are lost.
+ * The store may have applied the first attempt, and another host may have written since. So the repeat compares the
+ * stored blocks with the CRCs in the journal (mapped_write.h). SQLite's shared index needs no such check: its
+ * write-back has only bytes that the mount's locks guard, and the store rejects it if those are lost.
  *
- * Otherwise the write fails. The mount logs the file, and the kernel reports the error at the next msync(2), fsync(2)
- * or close(2). A write that the keeper has failed is never repeated.
+ * A write that cannot run again fails. The mount logs the file, and the kernel reports the error at the next msync(2),
+ * fsync(2) or close(2). A write that the keeper has failed is never repeated.
  *
  * Rejected: resending the request with its message id, for the store's reply cache. The successor's client would have
  * to inherit its reply slots and the route of each request.
@@ -21,9 +20,6 @@
 #include "fsd/fuse/kernel_conn.h"
 
 struct fs;
-
-/* Call this before a request runs. Returns true if it is a repeated write-back that fails, or runs after a check. */
-bool mapped_repeat_defer(struct kernel_request *req, const struct fuse_in_header *message);
 
 /* Call this first in a takeover. Reports the write-backs that a keeper of an earlier release may have failed. */
 void mapped_repeat_report_dropped(struct fs *fs);

@@ -22,7 +22,8 @@
     X(VERSION, "the version differs from the expected one")                                                            \
     X(UNCERTAIN, "the connection broke: the write may or may not have happened")                                       \
     X(TLS, "cannot establish a TLS connection")                                                                        \
-    X(LOCKLOST, "the session has lost its lock on the file")
+    X(LOCKLOST, "the session has lost its lock on the file")                                                           \
+    X(CONFLICT, "another client has changed the same part of the file")
 
 enum kv_error {
     KV_ERROR_BASE = -1000,

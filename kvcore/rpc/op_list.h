@@ -41,8 +41,9 @@
 /* Of `lock` and `getlock`: request.mode is an enum lock_turn. Its name is `mode`. */
 #define KV_OPT_TURN KV_OPT_MODE
 /* With KV_OPT_TURN: the client follows the rules of kvcore/locks/wal_index.h. Its name is `checked`. */
-#define KV_OPT_SHARES_INDEX KV_OPT_CHECKED
-#define KV_TURN_OPTIONS     (KV_OPT_TURN | KV_OPT_SHARES_INDEX)
+#define KV_OPT_SHARES_INDEX   KV_OPT_CHECKED
+#define KV_WRITE_BACK_OPTIONS (KV_OPT_CRC | KV_OPT_OLD)
+#define KV_TURN_OPTIONS       (KV_OPT_TURN | KV_OPT_SHARES_INDEX)
 
 #define KV_OP_LIST(X)                                                                                                  \
     /* connection and server */                                                                                        \
@@ -141,7 +142,9 @@
       KV_OP_W, ATTR)                                                                                                   \
     X(READ, "read", "nol", KV_OPT_LOCKED | KV_OPT_PEEK, KV_OP_I, BYTES)                                                \
     X(WRITE, "write", "nov",                                                                                           \
-      KV_OPT_TRUNCATE | KV_OPT_SIZE | KV_OPT_LOCKED | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE, KV_OP_W, UINT) \
+      KV_OPT_TRUNCATE | KV_OPT_SIZE | KV_OPT_LOCKED | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE |               \
+          KV_WRITE_BACK_OPTIONS,                                                                                       \
+      KV_OP_W, UINT)                                                                                                   \
     X(FALLOCATE, "fallocate", "nol",                                                                                   \
       KV_OPT_HOLE | KV_OPT_ZERO | KV_OPT_KEEP_SIZE | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE | KV_OPT_LOCKED, \
       KV_OP_W, UINT)                                                                                                   \
@@ -247,6 +250,8 @@
     X(SPLIT, "split", BOOL, op)                                                                                        \
     X(USER, "user", BYTES, user)                                                                                       \
     X(REPLACE, "replace", BOOL, op)                                                                                    \
-    X(ID, "id", UINT, inode.id)
+    X(ID, "id", UINT, inode.id)                                                                                        \
+    X(CRC, "crc", UINT, crc)                                                                                           \
+    X(OLD, "old", BYTES, old)
 
 #endif

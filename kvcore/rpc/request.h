@@ -136,7 +136,10 @@ struct kv_request {
         int64_t last; /* getrange: inclusive */
     };
     uint64_t target_offset;
-    uint64_t if_version;
+    union {
+        uint64_t if_version;
+        uint64_t crc; /* write: the checksum that its blocks must have (range_crc.h) */
+    };
     uint32_t mode;
     uint32_t umask; /* mode bits to clear in a new inode, unless the directory has a default ACL */
     uint32_t uid;
@@ -147,7 +150,10 @@ struct kv_request {
     uint64_t size;
     int64_t atime_ns;
     int64_t mtime_ns;
-    struct bytes after;
+    union {
+        struct bytes after;
+        struct bytes old; /* write: what the value replaces; only the bytes that differ are stored */
+    };
     struct bytes groups;     /* the caller's group ids, as 32-bit little-endian integers */
     struct bytes host;       /* hello: identifies the client's running kernel */
     struct bytes user;       /* hello: the user name */

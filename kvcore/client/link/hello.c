@@ -87,12 +87,14 @@ static struct link_session decode_session(const struct kv_reply *raw)
     for (size_t i = 0; i < sizeof capabilities / sizeof *capabilities; i++)
         session.capabilities |= number_of(raw, capabilities[i].field, 1) ? capabilities[i].bit : 0;
 
-    /* The reply has no field for this capability. */
+    /* The reply has no fields for these capabilities. */
     char version[32];
     struct bytes text = kv_reply_text(raw, "version");
     snprintf(version, sizeof version, "%.*s", (int)text.len, text.data);
     if (strverscmp(version, "0.6.0") >= 0)
         session.capabilities |= PEER_RELEASE;
+    if (strverscmp(version, "0.7.0") >= 0)
+        session.capabilities |= PEER_MAPPINGS;
     return session;
 }
 

@@ -1,6 +1,7 @@
 /* Handlers of the operations on a file's contents. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec/charges.h"
+#include "kvcore/store/ops/conditional_write.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/session/exec_lock.h"
 
@@ -38,6 +39,45 @@ static int rewrite(struct exec *exec, struct inode *inode)
     return 0;
 }
 
+static int write_range(struct exec *exec, struct inode *inode, struct bytes data)
+{
+    uint64_t offset = exec->request->offset;
+    int rc = exec_lock_check_index_write(exec, inode);
+    if (rc == 0)
+        rc = exec_admit_growth(exec, inode, offset + data.len, tree_write_cost(inode, offset, data.len));
+    if (rc == 0)
+        rc = exec_drop_setid(exec, &inode);
+    if (rc < 0)
+        return rc;
+
+    if (data.len) {
+        /* Like `set`, a write that replaces all contents restarts the default time to live. */
+        bool replaces = offset == 0 && inode_size(inode) > 0 && data.len >= inode_size(inode);
+        struct effect effect = exec_inode_effect(exec, EFFECT_WRITE, inode);
+        effect.offset = offset;
+        effect.value = data;
+        rc = exec_apply(exec, &effect);
+        inode = effect.ret_inode;
+        if (rc == 0 && replaces)
+            rc = exec_renew_ttl(exec, &inode);
+        if (rc < 0)
+            return rc;
+    }
+
+    exec_reply_uint(exec, inode_size(inode));
+    return 0;
+}
+
+static int write_conditionally(struct exec *exec, struct inode *inode)
+{
+    struct buf merged = {0};
+    int rc = conditional_write_check(exec, inode, &merged);
+    if (rc == 0)
+        rc = write_range(exec, inode, merged.len ? buf_bytes(&merged) : exec->request->value);
+    buf_close(&merged);
+    return rc;
+}
+
 /* Writes part of an existing file, and replies with its new size. */
 int exec_WRITE(struct exec *exec)
 {
@@ -50,36 +90,10 @@ int exec_WRITE(struct exec *exec)
     /* With the option `size`, a pipelined write leaves no hole if an earlier one has failed. */
     if (request->options & KV_OPT_SIZE && inode_size(inode) < request->size)
         return kv_reply_fail(exec->reply, -ERANGE, "write: the file is shorter than the option size requires");
-    if (request->options & KV_OPT_TRUNCATE)
-        return rewrite(exec, inode);
 
-    rc = exec_lock_check_index_write(exec, inode);
-    if (rc < 0)
-        return rc;
-
-    rc = exec_admit_growth(exec, inode, request->offset + request->value.len,
-                           tree_write_cost(inode, request->offset, request->value.len));
-    if (rc == 0)
-        rc = exec_drop_setid(exec, &inode);
-    if (rc < 0)
-        return rc;
-
-    if (request->value.len) {
-        /* Like `set`, a write that replaces all contents restarts the default time to live. */
-        bool replaces = request->offset == 0 && inode_size(inode) > 0 && request->value.len >= inode_size(inode);
-        struct effect effect = exec_inode_effect(exec, EFFECT_WRITE, inode);
-        effect.offset = request->offset;
-        effect.value = request->value;
-        rc = exec_apply(exec, &effect);
-        inode = effect.ret_inode;
-        if (rc == 0 && replaces)
-            rc = exec_renew_ttl(exec, &inode);
-        if (rc < 0)
-            return rc;
-    }
-
-    exec_reply_uint(exec, inode_size(inode));
-    return 0;
+    if (request->options & (KV_OPT_CRC | KV_OPT_OLD))
+        return write_conditionally(exec, inode);
+    return request->options & KV_OPT_TRUNCATE ? rewrite(exec, inode) : write_range(exec, inode, request->value);
 }
 
 static bool is_too_long(uint64_t offset, uint64_t length)

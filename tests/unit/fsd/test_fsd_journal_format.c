@@ -87,7 +87,7 @@ static void version_1_is_restored(void **state)
     assert_int_equal(fs.open_files.last_fh, 8);
     assert_true(locks_has(&release.held.locks, ID) && held_locks_has_lost(&release.held, ID, OWNER));
     assert_true(store.requests[0].op == KV_OP_UNLOCK && store.requests[0].owner == 1002);
-    assert_true(lock_release_has_deferred(&release, ID) && fs.direct_io->pending.oldest);
+    assert_true(lock_release_has_deferred(&release, ID));
     assert_true(recent_resizes_has_zeroed(&fs.tables->resizes, ID, 2, 10, bytes_make("", 1)));
     assert_false(recent_resizes_has_zeroed(&fs.tables->resizes, ID, 1, 10, bytes_make("", 1)));
     assert_true(fs.tables->resizes.workers[0].thread == 0 && fs.tables->resizes.added == 1);
