@@ -7,6 +7,7 @@
 #include "fsd/leases/lease_wait.h"
 #include "fsd/leases/recalls.h"
 #include "fsd/notify/replay.h"
+#include "fsd/request/page_owner.h"
 #include "fsd/state/fs.h"
 #include "fsd/writeback/writeback.h"
 #include "kvcore/client/client.h"
@@ -140,6 +141,12 @@ void mount_stats_add(struct fs *fs, struct kv_fields *fields)
     fields_counter(fields, "mapped.failed_writes", fs->failed_write_backs.count,
                    "Write-backs of mapped pages that failed.");
     fields_counter(fields, "mapped.failed_bytes", fs->failed_write_backs.bytes, "Data in those write-backs.");
+    fields_counter(fields, "mapped.waits", fs->page_owner->waits,
+                   "Claims of pages that had to wait for another host's mapping.");
+    fields_counter(fields, "mapped.handovers", fs->page_owner->handovers,
+                   "How often the mount gave the pages of a mapped file to another host.");
+    fields_gauge(fields, "mapped.twin_bytes", fs->twins.copy_bytes,
+                 "Copies of pages, with which write-backs are merged.");
     if (fs->buffers_writes)
         add_writeback(fs->writeback, fields);
     if (fs->own_writes)

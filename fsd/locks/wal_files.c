@@ -281,6 +281,12 @@ bool wal_files_is_data(const struct lock_release *release, uint64_t id)
                        wal_files_find_database_of(release, id));
 }
 
+bool wal_files_is_used_by_sqlite(const struct lock_release *release, uint64_t id)
+{
+    const struct open_inode *inode = open_files_find_inode(release->mount.files, id);
+    return (inode && inode->wal.database_id) || is_database(release, id);
+}
+
 uint64_t wal_files_name_index(const struct lock_release *release, uint64_t database_id, struct buf *name)
 {
     const struct sibling_search search = find_sibling(release, database_id, "", WAL_INDEX_SUFFIX);

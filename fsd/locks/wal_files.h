@@ -38,6 +38,8 @@ uint64_t wal_files_find_database_of(const struct lock_release *release, uint64_t
 bool wal_files_has_log(const struct lock_release *release, uint64_t database_id);
 /* Returns whether the file is a database or a WAL that SQLite is using. `release` may be NULL. */
 bool wal_files_is_data(const struct lock_release *release, uint64_t id);
+/* Returns whether the file is an index, or a database on which the mount has SQLite's lock, in any journal mode. */
+bool wal_files_is_used_by_sqlite(const struct lock_release *release, uint64_t id);
 /* Puts the name that the database's index would have into `name`, and returns its directory. Returns 0 on failure. */
 uint64_t wal_files_name_index(const struct lock_release *release, uint64_t database_id, struct buf *name);
 

@@ -6,6 +6,7 @@
 #include "fsd/ops/mapped_files.h"
 #include "fsd/ops/wal_pages.h"
 #include "fsd/request/call.h"
+#include "fsd/request/page_owner.h"
 #include "fsd/writeback/writeback.h"
 #include "kvcore/base/error.h"
 
@@ -33,6 +34,7 @@ void mapped_write_on_release(struct fs *fs, uint64_t id)
 {
     if (!fs_is_open(fs, id) && direct_io_covers_writers(fs))
         twins_remove_file(&fs->twins, id);
+    page_owner_on_release(fs, id);
 }
 
 bool mapped_write_begin_read(struct kernel_request *req, uint64_t id, const struct kernel_file *file)
@@ -113,6 +115,7 @@ static struct kv_request *request_write(struct fs_call *call, size_t start, stru
                                               .value = data,
                                               .offset = call->offset + start};
     writeback_add_condition(call->fs, &call->saved_request);
+    page_owner_add_write(call->fs, &call->saved_request);
     return &call->saved_request;
 }
 

@@ -61,5 +61,7 @@ void op_removexattr(struct kernel_request *req, uint64_t ino, const char *name);
 bool ops_read_buffer(struct fs *fs, uint64_t id, uint64_t offset, size_t size);
 /* Runs a READ that bypasses the page cache. `flags` are those of the open file. */
 void direct_read_start(struct kernel_request *req, uint64_t id, uint64_t offset, size_t size, int flags);
+/* Serves a READ for the page cache that page_owner.h has admitted. */
+void ops_read_pages(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size, bool claims);
 
 #endif

@@ -11,14 +11,17 @@
 #include "fsd/coherence/small_reads.h"
 #include "fsd/control/control_files.h"
 #include "fsd/host/inode_probe.h"
+#include "fsd/locks/wal_files.h"
 #include "fsd/ops/mapped_write.h"
 #include "fsd/ops/wal_pages.h"
 #include "fsd/request/call.h"
 #include "fsd/request/inode_refresh.h"
+#include "fsd/request/page_owner.h"
 #include "fsd/writeback/writeback.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 
+#include <fcntl.h>
 #include <stdlib.h>
 
 enum {
@@ -33,7 +36,8 @@ struct delayed_read {
     uint64_t retry_end_ms;
 };
 
-static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size, uint64_t retry_end_ms);
+static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size, uint64_t retry_end_ms,
+                       bool claims);
 
 /* A recall or a new size makes the kernel drop the page, often before the program has copied it. If each new attempt
  * went to the store, a busy writer would starve the program. So the data is kept for that attempt. */
@@ -150,7 +154,7 @@ static void on_size_stored(struct attr_wait *wait)
     if (wait->result == ATTR_WAIT_SIZE_KEPT) /* a mapping sends no getattr that would replace the page */
         inode_refresh_soon(fs_of(read->req)->refresh, wait->attr.id);
     if (wait->result == ATTR_WAIT_OUTDATED || (is_short && should_retry(read, data)))
-        start_read(read->req, wait->attr.id, wait->read_start, size, read->retry_end_ms);
+        start_read(read->req, wait->attr.id, wait->read_start, size, read->retry_end_ms, false);
     else if (data && wait->result != ATTR_WAIT_ABORTED)
         reply_with_data(read->req, wait->attr.id, wait->read_start, size, buf_bytes(data));
     else
@@ -255,12 +259,23 @@ static const struct kv_request *finish_index_read(struct fs_call *call, const st
     return wal_pages_end_read(call, reply) ? NULL : request_data(call);
 }
 
+static const struct kv_request *finish_claim(struct fs_call *call, const struct kv_reply *reply)
+{
+    call->claims_pages = false;
+    return page_owner_end_claim(call, reply) ? finish_read(call, reply) : NULL;
+}
+
 static const struct kv_request *request_data(struct fs_call *call)
 {
     call->finish = wal_pages_begin_read(call) ? finish_index_read : finish_read;
     record_read(call->req, call->id, call->offset, call->size);
     call->saved_request = (struct kv_request){
         .op = KV_OP_READ, .inode = kv_ref_id(call->id), .offset = call->offset, .length = call->size};
+    if (call->claims_pages && call->finish == finish_read) {
+        page_owner_add_claim(&call->saved_request);
+        call->is_direct = true;
+        call->finish = finish_claim;
+    }
     return &call->saved_request;
 }
 
@@ -281,7 +296,8 @@ static const struct kv_request *request_attr(struct fs_call *call)
     return &call->saved_request;
 }
 
-static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size, uint64_t retry_end_ms)
+static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size, uint64_t retry_end_ms,
+                       bool claims)
 {
     struct fs *fs = fs_of(req);
     struct fs_call *call = fs_call(req, NULL, id);
@@ -290,6 +306,7 @@ static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset,
     call->offset = offset;
     call->size = size;
     call->retry_end_ms = retry_end_ms;
+    call->claims_pages = claims;
     if (writeback_holds_truncation(fs, id)) { /* the file is empty, and a request would send the truncation */
         call->finish = reply_after_resize;
         fs_resume(call, NULL, 0);
@@ -323,12 +340,20 @@ static bool reply_with_buffered_data(struct kernel_request *req, uint64_t id, ui
     return true;
 }
 
-static void read_pages(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size)
+void ops_read_pages(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size, bool claims)
 {
     small_reads_on_read(req, id);
-    if (wal_pages_must_fetch(fs_of(req), id) ||
+    if (claims || wal_pages_must_fetch(fs_of(req), id) ||
         (!reply_with_kept_data(req, id, offset, size) && !reply_with_buffered_data(req, id, offset, size)))
-        start_read(req, id, offset, size, 0);
+        start_read(req, id, offset, size, 0, claims);
+}
+
+/* SQLite's locks order its accesses on all hosts, and it modifies only its index through a mapping. */
+static bool needs_owner(struct fs *fs, uint64_t id, const struct kernel_file *file)
+{
+    if ((file->flags & O_ACCMODE) != O_RDWR)
+        return false;
+    return !fs->lock_release || !wal_files_is_used_by_sqlite(fs->lock_release, id);
 }
 
 void op_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *file)
@@ -342,6 +367,6 @@ void op_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset
     } else if (direct_io_is_direct(file)) {
         direct_read_start(req, id_of_ino(ino), (uint64_t)offset, size, file->flags);
     } else if (mapped_write_begin_read(req, id_of_ino(ino), file)) {
-        read_pages(req, id_of_ino(ino), (uint64_t)offset, size);
+        page_owner_admit(req, id_of_ino(ino), (uint64_t)offset, size, needs_owner(fs_of(req), id_of_ino(ino), file));
     }
 }

@@ -26,4 +26,6 @@ void channel_announce(struct channel *channel)
     }
     if (session->capabilities & PEER_CLOSES && channel->options.for_mount)
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("closes")});
+    if (session->capabilities & PEER_MAPPINGS && channel->options.for_mount)
+        channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("pages")});
 }

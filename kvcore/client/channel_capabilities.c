@@ -37,7 +37,7 @@ enum kv_option channel_unsupported_options(const struct channel *channel, enum k
     options |= unless_capable(session, PEER_TRAVERSE, KV_OPT_TRAVERSE);
     options |= unless_capable(session, PEER_VALUE, KV_OPT_VALUE);
     options |= unless_capable(session, PEER_STATFS_ID, KV_OPT_ID);
-    options |= unless_capable(session, PEER_MAPPINGS, KV_WRITE_BACK_OPTIONS);
+    options |= unless_capable(session, PEER_MAPPINGS, KV_MAPPING_OPTIONS);
     if (!machine->server.is_proxy)
         options |= KV_OPT_SPLIT;
     if (op != KV_OP_CLAIM) /* for `claim`, the same bit is KV_OPT_CHECKED */

@@ -649,6 +649,12 @@ void coherence_return(struct coherence *coherence, struct lease_client *client, 
     }
 }
 
+void coherence_notify(struct coherence *coherence, struct lease_client *client, const struct kv_invalidation *change)
+{
+    if (client->is_active)
+        add_recall(coherence, client, change);
+}
+
 struct wait *coherence_deferred_wait(struct coherence *coherence)
 {
     if (waits_prepare(&coherence->waits) < 0)

@@ -223,6 +223,8 @@ bool coherence_recall_attributes(struct coherence *coherence, uint64_t id);
 /* Recalls the client's leases on an inode and on its names, at the client's request. Nothing has changed, so a name is
  * recalled like one whose permissions have changed, and the client keeps what it knows of the directory. */
 void coherence_return(struct coherence *coherence, struct lease_client *client, const struct inode *inode);
+/* Sends the client an item that ends no lease with its next recall. No reply waits for this. */
+void coherence_notify(struct coherence *coherence, struct lease_client *client, const struct kv_invalidation *change);
 /* Like coherence_await_visible, for a deferred reply. Returns the wait, or NULL if there is nothing to wait for. */
 struct wait *coherence_deferred_wait(struct coherence *coherence);
 

@@ -376,6 +376,10 @@ static bool read_invalidation(const msgpack_object *object, struct kv_invalidati
         return false;
     if (object->via.array.size == 1)
         return true;
+    if (parts[1].type == MSGPACK_OBJECT_POSITIVE_INTEGER) {
+        ret_invalidation->kind = parts[1].via.u64 ? KV_INVAL_PAGES_GRANTED : KV_INVAL_PAGES_WANTED;
+        return parts[1].via.u64 <= 1;
+    }
     ret_invalidation->kind = parts[1].type == MSGPACK_OBJECT_BOOLEAN ? KV_INVAL_DATA
                              : parts[1].type == MSGPACK_OBJECT_NIL   ? KV_INVAL_ALL
                              : object->via.array.size == 3           ? KV_INVAL_PERMS

@@ -16,6 +16,8 @@ int recall_add(struct buf *invalidations, const struct kv_invalidation *invalida
         writer_true(&writer);
     else if (kv_invalidation_has_name(invalidation))
         writer_name(&writer, invalidation->name);
+    else if (kv_invalidation_is_for_pages(invalidation))
+        writer_uint32(&writer, invalidation->kind == KV_INVAL_PAGES_GRANTED);
     else if (invalidation->kind != KV_INVAL_ATTR)
         writer_nil(&writer);
     if (has_flag)

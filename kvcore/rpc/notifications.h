@@ -18,6 +18,9 @@ enum kv_invalidation_kind {
     KV_INVAL_PERMS, /* [id, name, true]: the dentry is unchanged, but the permissions of its inode have changed */
     KV_INVAL_ALL,   /* [id, nil]: everything cached for the inode, including the dentries below it */
     KV_INVAL_NAMES, /* [id, nil, true]: the attributes and dentries of one directory; older clients read KV_INVAL_ALL */
+    /* These two end no lease (kvcore/coherence/page_owners.h): */
+    KV_INVAL_PAGES_WANTED,  /* [id, 0]: another session waits for the file's writable pages */
+    KV_INVAL_PAGES_GRANTED, /* [id, 1]: a claim of those pages will now succeed */
 };
 
 /* One item that the client must drop from its cache. */
@@ -30,6 +33,11 @@ struct kv_invalidation {
 static inline bool kv_invalidation_has_name(const struct kv_invalidation *invalidation)
 {
     return invalidation->kind == KV_INVAL_ENTRY || invalidation->kind == KV_INVAL_PERMS;
+}
+
+static inline bool kv_invalidation_is_for_pages(const struct kv_invalidation *invalidation)
+{
+    return invalidation->kind == KV_INVAL_PAGES_WANTED || invalidation->kind == KV_INVAL_PAGES_GRANTED;
 }
 
 struct kv_recall {

@@ -41,9 +41,9 @@
 /* Of `lock` and `getlock`: request.mode is an enum lock_turn. Its name is `mode`. */
 #define KV_OPT_TURN KV_OPT_MODE
 /* With KV_OPT_TURN: the client follows the rules of kvcore/locks/wal_index.h. Its name is `checked`. */
-#define KV_OPT_SHARES_INDEX   KV_OPT_CHECKED
-#define KV_WRITE_BACK_OPTIONS (KV_OPT_CRC | KV_OPT_OLD)
-#define KV_TURN_OPTIONS       (KV_OPT_TURN | KV_OPT_SHARES_INDEX)
+#define KV_OPT_SHARES_INDEX KV_OPT_CHECKED
+#define KV_MAPPING_OPTIONS  (KV_OPT_CRC | KV_OPT_OLD | KV_OPT_PAGES)
+#define KV_TURN_OPTIONS     (KV_OPT_TURN | KV_OPT_SHARES_INDEX)
 
 #define KV_OP_LIST(X)                                                                                                  \
     /* connection and server */                                                                                        \
@@ -140,10 +140,10 @@
       KV_OWNER_OPTIONS | KV_OPT_SIZE | KV_OPT_ATIME | KV_OPT_MTIME | KV_OPT_ATIME_NOW | KV_OPT_MTIME_NOW |             \
           KV_OPT_DROP_SETID | KV_OPT_IF_OWNER | KV_OPT_GROUPS | KV_OPT_LEASE | KV_OPT_LOCKED | KV_OPT_MAP,             \
       KV_OP_W, ATTR)                                                                                                   \
-    X(READ, "read", "nol", KV_OPT_LOCKED | KV_OPT_PEEK, KV_OP_I, BYTES)                                                \
+    X(READ, "read", "nol", KV_OPT_LOCKED | KV_OPT_PEEK | KV_OPT_PAGES, KV_OP_I, BYTES)                                 \
     X(WRITE, "write", "nov",                                                                                           \
       KV_OPT_TRUNCATE | KV_OPT_SIZE | KV_OPT_LOCKED | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE |               \
-          KV_WRITE_BACK_OPTIONS,                                                                                       \
+          KV_MAPPING_OPTIONS,                                                                                          \
       KV_OP_W, UINT)                                                                                                   \
     X(FALLOCATE, "fallocate", "nol",                                                                                   \
       KV_OPT_HOLE | KV_OPT_ZERO | KV_OPT_KEEP_SIZE | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE | KV_OPT_LOCKED, \
@@ -252,6 +252,7 @@
     X(REPLACE, "replace", BOOL, op)                                                                                    \
     X(ID, "id", UINT, inode.id)                                                                                        \
     X(CRC, "crc", UINT, crc)                                                                                           \
-    X(OLD, "old", BYTES, old)
+    X(OLD, "old", BYTES, old)                                                                                          \
+    X(PAGES, "pages", UINT32, mode)
 
 #endif

@@ -1,4 +1,5 @@
 #include "kvcore/store/lifecycle.h"
+#include "kvcore/store/session/exec_pages.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
@@ -52,6 +53,7 @@ int store_init(struct store *store, const struct store_options *options)
     store->locks.find_index = find_index;
     locks_init(&store->fencing.expired_locks);
     TAILQ_INIT(&store->grace_lock_requests);
+    store_init_page_owners(store);
     store->state.tree = tree_new(options->hash_seed, options->root_uid, options->root_gid, options->root_mode,
                                  store->state.last_time_ns);
     return store->state.tree ? 0 : -ENOMEM;
@@ -64,6 +66,7 @@ void store_close(struct store *store)
     locks_purge(&store->fencing.expired_locks, SIZE_MAX);
     locks_close(&store->locks);
     locks_close(&store->fencing.expired_locks);
+    page_owners_close(&store->page_owners);
     eviction_close(&store->eviction);
     script_engine_free(store->scripts);
     store->scripts = NULL;

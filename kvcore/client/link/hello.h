@@ -48,7 +48,7 @@ enum {
     PEER_WAL_INDEX = 1 << 20,  /* KV_OPT_SHARES_INDEX */
     PEER_RELEASE = 1 << 21,    /* `supports "release=..."`; an older node rejects that at max-connections */
     PEER_STREAMS = 1 << 22,    /* the operation `stream` exists, and is useful because the node has a bucket */
-    PEER_MAPPINGS = 1 << 23,   /* KV_WRITE_BACK_OPTIONS */
+    PEER_MAPPINGS = 1 << 23,   /* KV_MAPPING_OPTIONS */
 };
 
 struct link_session {

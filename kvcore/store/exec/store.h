@@ -24,6 +24,7 @@
 
 #include "kvcore/base/buf.h"
 #include "kvcore/coherence/coherence.h"
+#include "kvcore/coherence/page_owners.h"
 #include "kvcore/locks/locks.h"
 #include "kvcore/locks/released_turns.h"
 #include "kvcore/os/clock.h"
@@ -244,6 +245,7 @@ struct store {
     struct deferred_queue deferred;
     struct locks locks;
     struct store_fencing fencing;
+    struct page_owners page_owners;
     struct lock_requests grace_lock_requests; /* lock requests that wait for the grace period to end */
     struct post_op_attrs post_op_attrs;       /* inodes that the current request has changed */
     struct watches *watches;                  /* borrowed; if NULL, `watch` is rejected */

@@ -89,6 +89,7 @@ int exec_SUPPORTS(struct exec *exec)
     exec->session->supports_spread |= bytes_equal(exec->request->name, bytes_of("spread"));
     exec->session->supports_logged |= bytes_equal(exec->request->name, bytes_of("logged"));
     exec->session->supports_closes |= bytes_equal(exec->request->name, bytes_of("closes"));
+    exec->session->supports_pages |= bytes_equal(exec->request->name, bytes_of("pages"));
     exec->session->supports_streams |= bytes_equal(exec->request->name, bytes_of("streams"));
     exec->session->lease_client.supports_file_cache |= bytes_equal(exec->request->name, bytes_of("file_cache"));
     exec->session->lease_client.supports_trees |= bytes_equal(exec->request->name, bytes_of("trees"));

@@ -4,6 +4,7 @@
 #include "kvcore/store/ops/conditional_write.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/session/exec_lock.h"
+#include "kvcore/store/session/exec_pages.h"
 
 #include <sys/param.h>
 
@@ -11,6 +12,8 @@ int exec_READ(struct exec *exec)
 {
     struct inode *inode;
     int rc = exec_find_file(exec, &exec->request->inode, &inode);
+    if (rc == 0 && exec->request->options & KV_OPT_PAGES)
+        rc = exec_pages_action(exec, inode);
     return rc < 0 ? rc : exec_reply_value(exec, inode, exec->request->offset, exec->request->length);
 }
 
@@ -84,6 +87,8 @@ int exec_WRITE(struct exec *exec)
     const struct kv_request *request = exec->request;
     struct inode *inode;
     int rc = exec_find_file(exec, &request->inode, &inode);
+    if (rc == 0 && request->options & KV_OPT_PAGES)
+        rc = exec_pages_action(exec, inode);
     if (rc < 0)
         return rc;
 

@@ -277,6 +277,7 @@ static int add_resumable(struct store *store, uint64_t key, struct resumable_ses
 static void forget_features(struct session *session)
 {
     session->supports_spread = session->supports_logged = session->supports_closes = session->supports_streams = false;
+    session->supports_pages = false;
     session->release[0] = '\0';
 
     /* coherence_leave resets these only for a session with leases. */

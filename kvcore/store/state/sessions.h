@@ -113,6 +113,7 @@ struct session {
     bool supports_spread;                   /* the client has sent `supports "spread"` */
     bool supports_logged;                   /* likewise for "logged" */
     bool supports_closes;                   /* likewise for "closes" */
+    bool supports_pages;                    /* likewise for "pages" */
     bool supports_streams;                  /* likewise for "streams", until the server has sent `stream` */
     struct buf watched_keys;                /* the keys that the session has registered (close_watchers.h) */
     uint32_t restarts;                      /* from `supports "restarts=N"` */
