@@ -1,4 +1,4 @@
-/* Tests which handles are direct on each kernel, and how direct writes are applied to the write-back of a mapping. */
+/* Tests which handles are direct on each kernel. */
 #include "fsd/coherence/direct_io.h"
 #include "fsd/fuse/kernel_conn.h"
 #include "fsd/state/fs.h"
@@ -9,7 +9,7 @@
 
 #include <cmocka.h>
 
-enum { PAGE = 4096, ID = 7 };
+enum { ID = 7 };
 
 static bool is_direct(uint32_t minor, int flags)
 {
@@ -31,40 +31,10 @@ static void older_kernels_get_fewer_direct_handles(void **state)
     assert_true(is_direct(40, O_RDWR));
 }
 
-/* Checks the six bytes around the end of the first page. */
-static void check_write_back(const struct pending_writes *writes, uint64_t id, const char *expected)
-{
-    struct bytes data = bytes_of("......");
-    struct buf copy = {0};
-    assert_int_equal(pending_writes_apply(writes, id, PAGE - 3, &data, &copy), 0);
-    assert_memory_equal(data.data, expected, data.len);
-    buf_close(&copy);
-}
-
-static void write_applies_to_older_pages_until_they_are_dropped(void **state)
-{
-    (void)state;
-    struct pending_writes writes = {0};
-    static const char calls[2];
-    assert_int_equal(pending_writes_add(&writes, &calls[0], ID, PAGE - 2, bytes_of("abcd")), 0);
-    pending_writes_end(&writes, &calls[0], true);
-    assert_int_equal(pending_writes_add(&writes, &calls[1], ID, PAGE - 1, bytes_of("XY")), 0);
-    pending_writes_on_fill(&writes, ID + 1, 0, PAGE);
-    check_write_back(&writes, ID, ".aXYd.");
-    check_write_back(&writes, ID + 1, "......");
-    pending_writes_on_fill(&writes, ID, PAGE, PAGE);
-    check_write_back(&writes, ID, ".aX...");
-    pending_writes_on_dropped(&writes);
-    check_write_back(&writes, ID, "..X...");
-    pending_writes_end(&writes, &calls[1], false);
-    assert_int_equal(writes.bytes, 0);
-}
-
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(older_kernels_get_fewer_direct_handles),
-        cmocka_unit_test(write_applies_to_older_pages_until_they_are_dropped),
     };
     return cmocka_run_group_tests_name("fsd_direct_io", tests, NULL, NULL);
 }

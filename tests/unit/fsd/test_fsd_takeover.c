@@ -318,16 +318,6 @@ static void signal_does_not_abort_a_call_while_the_successor_connects(void **sta
 
 /* --- upgrades --- */
 
-static void upgrade_waits_until_the_pages_of_a_direct_write_are_dropped(void **state)
-{
-    (void)state;
-    assert_int_equal(pending_writes_add(&fs.direct_io->pending, &fs, ID, 0, bytes_of("data")), 0);
-    pending_writes_end(&fs.direct_io->pending, &fs, true);
-    assert_true(recorder_has_pending_write(&fs));
-    fs_on_notified(&fs);
-    assert_false(recorder_has_pending_write(&fs));
-}
-
 static void upgrade_waits_for_a_deferred_unlock(void **state)
 {
     const struct kv_request unlock = lock_release_make_posix_unlock(ID, OWNER);
@@ -420,32 +410,28 @@ static void fsync_reports_a_lost_write_once_after_any_crash(void **state)
     crash_at_each_step(lose_buffered_write, sync_file, check_reported_once);
 }
 
-static int write_back(uint64_t offset)
+static bool knows_page(void)
 {
-    const struct {
-        struct fuse_write_in in;
-        char data[8];
-    } body = {{.fh = 1, .offset = offset, .size = 8, .write_flags = FUSE_WRITE_CACHE}, "old"};
-    request(FUSE_WRITE, ID, &body, sizeof body);
-    assert_int_equal(kernel.pending, 0);
-    return kernel.error;
+    static const char page[4096];
+    return twins_find_changes(&fs.twins, &(struct dirty_pages){ID, 4096, {page, sizeof page}},
+                              &(struct changed_span){0});
 }
 
-static void write_back_fails_while_it_could_undo_a_write(void **state)
+static void crcs_of_pages_survive_crashes_until_the_kernel_forgets_the_file(void **)
 {
-    (void)state;
     open_file();
-    assert_int_equal(pending_writes_add(&fs.direct_io->pending, &fs, ID, 4096, bytes_of("data")), 0);
-    pending_writes_end(&fs.direct_io->pending, &fs, true);
-    assert_int_equal(write_back(0), 0); /* any reply to a write records the range */
+    twins_record(&fs.twins, ID, 4096, 4096, &(struct bytes){"data", 4}, 1);
     restart();
+    assert_true(knows_page());
     recorder_compact_step(&fs);
     restart();
-    assert_int_equal(write_back(4096), EIO);
-    assert_int_equal(write_back(0), 0);
-    fs_on_notified(&fs);
+    assert_true(knows_page());
+
+    release_file();
+    kernel.lookups[0]--;
+    request(FUSE_FORGET, ID, &(struct fuse_forget_in){.nlookup = 1}, sizeof(struct fuse_forget_in));
     restart();
-    assert_int_equal(write_back(4096), 0);
+    assert_false(knows_page());
 }
 
 static bool delay_unlock(void *user, const struct kv_request *unlock)
@@ -623,13 +609,12 @@ int main(void)
         TEST(request_fails_after_three_faults),
         TEST(open_is_direct_until_the_age_of_the_file_is_known),
         TEST(signal_does_not_abort_a_call_while_the_successor_connects),
-        TEST(upgrade_waits_until_the_pages_of_a_direct_write_are_dropped),
         TEST(upgrade_waits_for_a_deferred_unlock),
         TEST(successor_that_fails_early_leaves_an_embedded_store_clean),
         TEST(flush_unlocks_after_any_crash),
         TEST(release_unlocks_after_any_crash),
         TEST(fsync_reports_a_lost_write_once_after_any_crash),
-        TEST(write_back_fails_while_it_could_undo_a_write),
+        TEST(crcs_of_pages_survive_crashes_until_the_kernel_forgets_the_file),
         TEST(unsent_unlocks_survive_a_crash_and_are_sent_once),
         TEST(lock_does_not_overtake_an_unlock_that_the_keeper_has_acknowledged),
         TEST(signal_does_not_shorten_an_inherited_grant),
