@@ -176,24 +176,18 @@ class Node:
     prefix, options = (), ()  # like Harness.node_prefix, and further options, for this node only
 
     def __init__(self, harness, number, is_replica):
-        self.harness, self.number, self.is_replica, self.ports, self.process = harness, number, is_replica, [0, 0], None
+        self.harness, self.number, self.is_replica, self.ports, self.process = harness, number, is_replica, [0], None
 
     @property
     def address(self):
-        return f"{HOST}:{self.ports[0]}"
-
-    def has_address(self, address):
-        """A node that also listens on the link to a namespace announces that address."""
-        namespace = self.harness.namespace
-        return address == self.address or bool(namespace and address == f"{namespace.here}:{self.ports[1]}")
+        """With a namespace, all clients use the link's address, which stays reachable here while the link is down."""
+        return f"{self.harness.namespace.here if self.harness.namespace else HOST}:{self.ports[0]}"
 
     def start(self):
         harness = self.harness
         command = [f"{BIN}/kvcored", "--listen", self.address, "--lease", f"{harness.lease_s * 1000:.0f}ms",
                    "--dir", f"{harness.workdir}/data{self.number}", "--password-file", f"{harness.workdir}/password"]
         command += [*harness.users_option(), *self.options]
-        if harness.namespace:
-            command += ["--listen", f"{harness.namespace.here}:{self.ports[1]}"]
         if harness.replicas and not harness.has_sentinels:  # every acknowledged write is on two nodes
             command += ["--min-in-sync", "2"]
         if self.is_replica:
@@ -303,7 +297,7 @@ class Harness:
         """Returns the serving primary among these nodes, or None."""
         for node in nodes:
             for member in node.members():
-                if node.has_address(member["address"]) and member["role"] == "primary" and member["state"] == "serving":
+                if member["address"] == node.address and member["role"] == "primary" and member["state"] == "serving":
                     return node
         return None
 
@@ -311,8 +305,7 @@ class Harness:
         """Returns the store's address for clients that follow the primary: all sentinels, or else all nodes."""
         if self.sentinels and not namespace:
             return f"kv+sentinel://:{PASSWORD}@{','.join(self.sentinels)}/cache"
-        addresses = (f"{namespace.here}:{node.ports[1]}" if namespace else node.address for node in self.nodes)
-        return f"kv://:{PASSWORD}@" + ",".join(addresses)
+        return f"kv://:{PASSWORD}@" + ",".join(node.address for node in self.nodes)
 
     def address_as(self, user, namespace):
         return self.address_for(namespace).replace("://:", f"://{user}:") + (self.subdir and f"/{self.subdir}")
