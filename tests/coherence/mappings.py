@@ -54,7 +54,7 @@ NEED_REPLICAS = (*FAILOVERS, "host", "frozen")
 ALL_FAULTS = (*faults.RESTARTS, "cut", *FAILOVERS, *KILL_MOUNT, *ISOLATE_MOUNT)
 HANG_S = 1.5 * CALL_TIMEOUT_S  # a wait for a turn fails by itself after a minute
 ROUND_MAX_S = 600  # ends the workers of a checker that was killed
-ACKNOWLEDGED_PER_ROUND_MIN = 5  # on average, for each load
+ACKNOWLEDGED_PER_ROUND_MIN = 3  # on average, for each load; a busy machine makes about ten increments in a short round
 LOSSES_SHOWN = 8
 NO_FAULT = "no fault"
 
