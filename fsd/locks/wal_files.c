@@ -128,6 +128,22 @@ unsigned wal_files_ended(const struct lock_release *release, const struct open_i
            find_locks(&release->held.locks, index->id, index->wal.database_id, search);
 }
 
+/* A process that copies its own files during a transaction goes on changing the index. On a local disk, that is
+ * harmless without another writer. Here, rule 1 would discard its tables, and it would no longer find its own frames.
+ * So its locks last until it unlocks them, or closes the descriptor that SQLite uses. */
+bool wal_files_keeps_locks(const struct lock_release *release, const struct kv_request *unlock, uint64_t fh)
+{
+    const struct open_inode *index = wal_files_find_shared(release, unlock->inode.id);
+    if (!index || !wal_files_ended(release, index, unlock))
+        return false;
+
+    const struct lock_owner *owner;
+    LIST_FOREACH(owner, &index->owners, link)
+        if (owner->is_record && owner->number == unlock->owner && owner->fh == fh)
+            return false;
+    return true;
+}
+
 /* The table of lost locks shows no modes here. But only a read-only connection ever shares the write lock. */
 bool wal_files_has_lost_writer(const struct lock_release *release, const struct open_inode *index,
                                const struct kv_request *request)

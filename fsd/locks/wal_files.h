@@ -48,6 +48,9 @@ unsigned wal_files_held(const struct lock_release *release, const struct open_in
 /* Returns those that an unlock or a downgrade ends. */
 unsigned wal_files_ended(const struct lock_release *release, const struct open_inode *index,
                          const struct kv_request *request);
+/* Returns whether the close of a descriptor of the handle `fh` must not make this POSIX unlock. `release` may be NULL.
+ */
+bool wal_files_keeps_locks(const struct lock_release *release, const struct kv_request *unlock, uint64_t fh);
 /* Returns whether the owner of a request has lost the lock of a writer in its range. */
 bool wal_files_has_lost_writer(const struct lock_release *release, const struct open_inode *index,
                                const struct kv_request *request);

@@ -24,8 +24,8 @@ void wal_locks_invalidate(struct fs *fs, uint64_t id)
         fs_submit_buffered(call, &write);
 }
 
-/* Returns whether a process ends a write whose lock has ended before, because it has closed a descriptor of the index.
- * SQLite does not notice that, and may have committed. */
+/* Returns whether a process ends a write without having its lock, as the child of a fork does. SQLite does not notice
+ * that, and may have committed. */
 static bool ends_unlocked_write(struct fs *fs, const struct kv_request *request)
 {
     return request->op == KV_OP_UNLOCK && wal_files_locks_of(request) == WAL_WRITE &&

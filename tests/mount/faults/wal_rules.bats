@@ -104,9 +104,13 @@ check() {
     check 10s one_case neighbour_of_unlocked_writer
 }
 
-@test "a commit is visible although its process has closed a descriptor of the index in the transaction" {
+@test "a writer keeps its locks if it closes another descriptor of the index" {
+    check 10s one_case copy_in_transaction
+}
+
+@test "a commit is visible although its process has forked in the transaction" {
     is_long
-    check 10s one_case unlocked_in_transaction
+    check 10s one_case fork_in_transaction
 }
 
 @test "a process without the in-use lock continues after another host's reset" {

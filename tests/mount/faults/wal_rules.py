@@ -363,6 +363,7 @@ def forked(case):
 
 def forked_last_close(case):
     """Rule 4. The child has no lock on the index, and must not checkpoint by an old header and then delete the WAL."""
+    expect(case.b.call("checkpoint", "truncate"), True)  # so the child reads under lock 0, like a read-only connection
     case.a.fork().do("read")
     case.block_notifier()
     case.b.do("commit", "second").kill()
@@ -380,9 +381,19 @@ def neighbour_of_unlocked_writer(case):
     case.verify(["first", "second"])
 
 
-def unlocked_in_transaction(case):
-    """The process loses its write lock too, so its commit is never published."""
-    case.a.do("sql", "begin immediate").do("unlock_index").do("finish_commit", "second", 2)
+def copy_in_transaction(case):
+    """The writer finds its uncommitted frames through the tables, which a reader's grant drops from the cache."""
+    case.a.do("sql", "pragma cache_size = 2").do("sql", "begin immediate").do("unlock_index")
+    case.a.do("sql", "update pages set counter = counter + 1")
+    expect(case.run(case.host).call("read"), ["first"])
+    case.a.do("sql", f"insert into commits values ('second', {ROWS})")
+    expect(case.a.call("end_read"), ["first", "second"])
+    case.verify(["first", "second"])
+
+
+def fork_in_transaction(case):
+    """The child lacks the write lock too, so its commit is never published."""
+    case.a.do("sql", "begin immediate").fork().do("finish_commit", "second", 2)
     expect(case.a.call("read"), ["first", "second"])
     case.verify(["first", "second"])
 
@@ -399,7 +410,7 @@ def overwritten_index(case):
     data = [ord("x")] * mmap.PAGESIZE
     case.a.do("unlock_index")
     expect(case.b.do("close").call("try_write_index", data), True)
-    expect(case.a.call("index_start"), data)
+    expect(case.a.do("map", "-shm").call("mapped_start"), data)
 
 
 def other_reset(case, reset_bytes):

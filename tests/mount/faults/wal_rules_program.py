@@ -264,6 +264,9 @@ class Steps:
     def read_mapping(self):
         return self.mapping[0]
 
+    def mapped_start(self):
+        return list(self.mapping[:mmap.PAGESIZE])
+
     def write_back(self):
         os.fsync(self.open("-shm"))
 
