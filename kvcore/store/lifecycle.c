@@ -1,4 +1,5 @@
 #include "kvcore/store/lifecycle.h"
+#include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/session/exec_pages.h"
 
 #include "kvcore/base/check.h"
@@ -21,19 +22,15 @@ static bool is_mapped(const struct locks *locks, uint64_t id)
 static enum lock_index find_index(const struct locks *locks, uint64_t id)
 {
     const struct inode *inode = tree_find(container_of(locks, struct store, locks)->state.tree, id);
-    struct bytes head, value;
-    uint64_t bytes;
+    struct bytes value;
     if (!inode || !S_ISREG(inode->mode))
         return LOCK_INDEX_NONE;
 
-    /* An index is never uploaded, and a lock request could not wait for the bucket. */
-    if (cold_count(inode_cold(inode), 0, WAL_HEAD_BYTES))
-        return LOCK_INDEX_NONE;
-
-    /* The head is in one piece, because SQLite has written all of it. */
-    if (!tree_value(inode, 0, WAL_HEAD_BYTES, &head, 1, &bytes))
+    if (!inode_size(inode))
         return LOCK_INDEX_EMPTY_FILE;
-    if (!wal_index_has_magic(head))
+
+    char head[WAL_HEAD_BYTES];
+    if (!wal_index_has_magic(store_read_index_head(inode, head)))
         return LOCK_INDEX_NONE;
     return inode_get_xattr(inode, bytes_of(XATTR_MAPPED_BY_USER), &value) ? LOCK_INDEX_RESERVED : LOCK_INDEX_SHARED;
 }

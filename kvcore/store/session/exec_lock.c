@@ -3,7 +3,6 @@
 #include "kvcore/auth/observation.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
-#include "kvcore/locks/wal_index.h"
 #include "kvcore/store/session/cleanup.h"
 #include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/fencing.h"
@@ -449,6 +448,21 @@ int exec_UNLOCK(struct exec *exec)
 
 /* --- writes to a shared index --- */
 
+struct bytes store_read_index_head(const struct inode *inode, char head[WAL_HEAD_BYTES])
+{
+    /* An index is never uploaded, and a lock request could not wait for the bucket. */
+    if (cold_count(inode_cold(inode), 0, WAL_HEAD_BYTES))
+        return (struct bytes){0};
+
+    /* A write-back stores only the bytes that have changed, so a hole may follow the first chunk's data. */
+    struct bytes pieces[2];
+    uint64_t head_bytes;
+    size_t count = tree_value(inode, 0, WAL_HEAD_BYTES, pieces, 2, &head_bytes);
+    for (size_t i = 0, offset = 0; i < count; offset += pieces[i++].len)
+        memcpy(head + offset, pieces[i].data, pieces[i].len);
+    return bytes_make(head, head_bytes);
+}
+
 struct user_search {
     const struct locker *locker;
     struct wal_users users;
@@ -478,15 +492,13 @@ int exec_lock_check_index_write(struct exec *exec, const struct inode *inode)
     if (!wal_index_is_whole_page(write) || !locks_has(locks, inode->id))
         return 0;
 
-    /* Only an index is worth a visit of all its locks. Its head is in memory, and in one piece. */
-    enum lock_index index = locks->find_index(locks, inode->id);
-    if (index != LOCK_INDEX_SHARED && index != LOCK_INDEX_RESERVED)
+    /* Only an index is worth a visit of all its locks. */
+    char scratch[WAL_HEAD_BYTES];
+    const struct bytes head = store_read_index_head(inode, scratch);
+    if (!wal_index_has_magic(head))
         return 0;
 
-    struct bytes head;
-    uint64_t head_bytes;
     struct user_search search = {.locker = &exec->session->locker};
-    tree_value(inode, 0, WAL_HEAD_BYTES, &head, 1, &head_bytes);
     locks_each(locks, inode->id, note_user, &search);
     if (!wal_index_rejects_write(head, search.users, write))
         return 0;

@@ -4,6 +4,7 @@
 #ifndef KV_STORE_SESSION_EXEC_LOCK_H
 #define KV_STORE_SESSION_EXEC_LOCK_H
 
+#include "kvcore/locks/wal_index.h"
 #include "kvcore/store/exec/exec.h"
 
 /* Ends the grace period once every session has reclaimed its state or has had a lease duration to do so. Also serves
@@ -14,6 +15,8 @@ bool store_end_grace_if_due(struct store *store);
 
 exec_handler exec_LOCK, exec_UNLOCK, exec_GETLOCK, exec_LOCKS;
 
+/* Copies the start of a regular file to `head`, and returns it. The result is empty if that part is in the bucket. */
+struct bytes store_read_index_head(const struct inode *inode, char head[WAL_HEAD_BYTES]);
 /* Fails a `write` with EBUSY if it may undo another host's change to a shared index (kvcore/locks/wal_index.h). */
 [[nodiscard]] int exec_lock_check_index_write(struct exec *exec, const struct inode *inode);
 
