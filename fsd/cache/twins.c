@@ -276,14 +276,13 @@ static struct bytes block_of(struct bytes data, size_t start)
 /* Returns the changed part of the block that starts at `start` of the write-back. Without a twin, that is all of it. */
 static struct changed_span find_block_changes(const char *twin, struct bytes block, size_t start)
 {
-    size_t first = 0, end = block.len;
-    if (twin && memcmp(twin, block.data, block.len) == 0)
-        return (struct changed_span){0};
-    while (twin && twin[first] == block.data[first])
-        first++;
-    while (twin && twin[end - 1] == block.data[end - 1])
-        end--;
-    return (struct changed_span){.start = start + first, .end = start + end};
+    struct changed_span span = {0};
+    for (size_t at = 0; at < block.len; at += TWINS_SECTOR_BYTES) {
+        size_t length = MIN(TWINS_SECTOR_BYTES, block.len - at);
+        if (!twin || memcmp(twin + at, block.data + at, length) != 0)
+            span = (struct changed_span){span.end ? span.start : start + at, .end = start + at + length};
+    }
+    return span;
 }
 
 bool twins_find_changes(const struct twins *twins, const struct dirty_pages *pages, struct changed_span *ret_span)

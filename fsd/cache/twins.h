@@ -23,7 +23,7 @@
 #include <stdint.h>
 #include <sys/queue.h>
 
-enum { TWINS_BYTES_MAX = 64 << 20 };
+enum { TWINS_BYTES_MAX = 64 << 20, TWINS_SECTOR_BYTES = 512 };
 
 struct journal;
 struct journal_record;
@@ -62,7 +62,7 @@ struct dirty_pages {
     struct bytes data;
 };
 
-/* The part of a write-back from the first byte that may have changed to the last. */
+/* The part of a write-back from the first sector that may have changed to the last. */
 struct changed_span {
     size_t start, end; /* in dirty_pages.data; equal if nothing has changed */
     uint64_t crc;      /* of the blocks that it overlaps, before the change (kvcore/rpc/range_crc.h) */

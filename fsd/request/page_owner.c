@@ -38,11 +38,11 @@ struct owned_pages {
     uint64_t since_ms;  /* the start of the state, the last retry, or the last sign of progress of a handover */
     uint64_t wanted_ms; /* when the handover in progress began */
     uint64_t tenure_ms;
+    uint64_t claimed_ms; /* the last successful claim, or 0 if the node may have ended it without a demand */
     uint64_t read_bytes; /* what the kernel has got since the last drop */
     struct buf parked;   /* struct parked_read */
     bool is_wanted;
-    bool is_written;  /* since the last drop */
-    bool needs_claim; /* HOLDING: the node may have ended the sharing, or may have forgotten the owner */
+    bool is_written; /* since the last drop */
     bool is_active;
     struct attr_wait flush;
     LIST_ENTRY(owned_pages) link;
@@ -70,6 +70,14 @@ static void set_state(struct owned_pages *file, enum pages_state state)
 {
     file->state = state;
     file->since_ms = now_ms(file);
+}
+
+/* The node forgets readers that no longer claim, and a mount without a lease would miss the end of their sharing. */
+static bool needs_claim(const struct owned_pages *file)
+{
+    if (file->state == WAITING || file->claimed_ms <= file->owner->leases_lost_ms)
+        return true;
+    return now_ms(file) - file->claimed_ms >= PAGES_MEMORY_MS / 2;
 }
 
 /* Returns NULL if memory runs out. */
@@ -124,6 +132,12 @@ static bool applies(const struct fs *fs)
     return fs->client && !fs->from_replica && !fs->page_owner->is_stopped && direct_io_covers_writers(fs);
 }
 
+static bool may_be_mapped(const struct fs *fs, uint64_t id)
+{
+    const struct open_inode *inode = open_files_find_inode(&fs->open_files, id);
+    return inode && inode->may_be_dirty;
+}
+
 /* --- READs --- */
 
 static void serve(struct owned_pages *file, struct parked_read read, bool claims)
@@ -156,7 +170,7 @@ void page_owner_admit(struct kernel_request *req, uint64_t id, uint64_t offset, 
 {
     struct fs *fs = fs_of(req);
     const struct parked_read read = {req, offset, size};
-    struct owned_pages *file = applies(fs) ? find(fs, id) : nullptr;
+    struct owned_pages *file = applies(fs) && may_be_mapped(fs, id) ? find(fs, id) : nullptr;
     if (!file && may_map && applies(fs))
         file = add(fs, id, WAITING);
 
@@ -164,7 +178,7 @@ void page_owner_admit(struct kernel_request *req, uint64_t id, uint64_t offset, 
     if (!file)
         fs->page_owner->serve(req, id, offset, size, false);
     else if (file->state == WAITING || file->state == HOLDING)
-        serve(file, read, file->state == WAITING || file->needs_claim);
+        serve(file, read, needs_claim(file));
     else
         park(file, read);
 }
@@ -197,7 +211,7 @@ bool page_owner_end_claim(struct fs_call *call, const struct kv_reply *reply)
 
     /* If a handover has begun meanwhile, its drop waits for the pages of this READ. */
     file->read_bytes += call->size;
-    file->needs_claim = false;
+    file->claimed_ms = now_ms(file);
     if (file->state == WAITING)
         set_state(file, HOLDING);
     return true;
@@ -303,7 +317,7 @@ static const struct kv_request *finish_share(struct fs_call *call, const struct 
     }
     set_state(file, HOLDING);
     file->is_wanted = false;
-    serve_parked(file, file->needs_claim);
+    serve_parked(file, needs_claim(file));
     return nullptr;
 }
 
@@ -355,7 +369,7 @@ static void step_waiting(struct owned_pages *file)
 
 static void step_holding(struct owned_pages *file)
 {
-    serve_parked(file, file->needs_claim);
+    serve_parked(file, needs_claim(file));
     if (!file->is_wanted)
         return;
 
@@ -400,14 +414,19 @@ static void advance(struct owned_pages *file)
     if (file->owner->is_stopped)
         return;
 
-    /* munmap(2) has written the pages back, and the next mapping drops them. */
+    /* munmap(2) has written the pages back, and the next mapping drops them. Until the file is wanted, the claim
+     * stays, so that the mount's cache can serve that mapping. */
     bool is_idle = file->state == WAITING || file->state == HOLDING;
-    if (is_idle && !fs_is_open(fs, file->id)) {
-        if (file->is_wanted)
-            send_action(fs, file->id, PAGES_RELEASE, finish_quietly);
+    bool is_closed = is_idle && !may_be_mapped(fs, file->id);
+    if (is_closed && file->is_wanted)
+        send_action(fs, file->id, PAGES_RELEASE, finish_quietly);
+    if (is_closed && (file->is_wanted || !fs_kernel_has_inode(fs, file->id))) {
+        CHECK(!file->parked.len); /* a READ keeps its handle open */
         remove_file(file);
         return;
     }
+    if (is_closed)
+        file->read_bytes = 0;
 
     if (file->state == WAITING)
         step_waiting(file);
@@ -434,7 +453,7 @@ bool page_owner_is_waiting(const struct fs *fs, uint64_t id)
 static void on_wanted(struct fs *fs, struct owned_pages *file, uint64_t id)
 {
     /* An earlier daemon has claimed the pages, and their number is unknown. */
-    if (!file && fs_is_open(fs, id) && twins_has_file(&fs->twins, id) && (file = add(fs, id, HOLDING)))
+    if (!file && may_be_mapped(fs, id) && (file = add(fs, id, HOLDING)))
         file->read_bytes = READER_BYTES;
     if (!file) {
         send_action(fs, id, PAGES_RELEASE, finish_quietly);
@@ -444,7 +463,7 @@ static void on_wanted(struct fs *fs, struct owned_pages *file, uint64_t id)
     /* The demand may overtake the reply to the claim, and the program must get its tenure. */
     if (file->state == WAITING) {
         set_state(file, HOLDING);
-        file->needs_claim = true;
+        file->claimed_ms = 0;
     }
     file->is_wanted = true;
     advance(file);
@@ -460,8 +479,15 @@ void page_owner_on_recall(struct fs *fs, const struct kv_invalidation *change)
         on_wanted(fs, file, change->id);
     else if (file && change->kind == KV_INVAL_PAGES_GRANTED && file->state == WAITING)
         serve_parked(file, true);
-    else if (file && (change->kind == KV_INVAL_DATA || change->kind == KV_INVAL_ALL))
-        file->needs_claim = true;
+    else if (file && !kv_invalidation_is_for_pages(change))
+        file->claimed_ms = 0;
+}
+
+void page_owner_on_leases_lost(struct fs *fs)
+{
+    struct page_owner *owner = fs->page_owner;
+    if (owner->files)
+        owner->leases_lost_ms = uv_now(owner->timer.loop);
 }
 
 void page_owner_reclaim(struct fs *fs, void (*send)(void *user, const struct kv_request *request), void *user)
@@ -472,7 +498,6 @@ void page_owner_reclaim(struct fs *fs, void (*send)(void *user, const struct kv_
         if (!file || !file->read_bytes)
             continue;
         const struct kv_request request = make_request(file->id, PAGES_RECLAIM);
-        file->needs_claim = true;
         send(user, &request);
     }
 }

@@ -34,6 +34,7 @@ struct page_owner {
     LIST_HEAD(, owned_pages) active; /* the files that are wanted, or have parked READs */
     uv_timer_t timer;                /* runs while there are any */
     struct notifier notifier;        /* started at the first handover */
+    uint64_t leases_lost_ms;         /* older claims must be repeated */
     bool is_stopped;
     void (*on_stopped)(void *user);
     void *stopped_user;
@@ -59,9 +60,10 @@ void page_owner_add_write(struct fs *fs, struct kv_request *write);
 bool page_owner_is_waiting(const struct fs *fs, uint64_t id);
 /* Call this for each item of a recall. */
 void page_owner_on_recall(struct fs *fs, const struct kv_invalidation *change);
+void page_owner_on_leases_lost(struct fs *fs);
 /* Calls `send` with the reclaim of each file, after a restart of the node. */
 void page_owner_reclaim(struct fs *fs, void (*send)(void *user, const struct kv_request *request), void *user);
-/* Call this after a handle has been released. */
+/* Call this after a handle has been released, and when the kernel has forgotten an inode. */
 void page_owner_on_release(struct fs *fs, uint64_t id);
 
 #endif

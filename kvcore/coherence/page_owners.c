@@ -124,7 +124,7 @@ static bool has_failed_owner(struct page_owners *owners, const struct owned_file
 static int claim(struct page_owners *owners, struct owned_file *file, uint64_t session, int64_t now_ms)
 {
     /* Programs that start later may well be writers. */
-    if (now_ms - file->claimed_ms >= PAGE_OWNERS_MEMORY_MS)
+    if (now_ms - file->claimed_ms >= PAGES_MEMORY_MS)
         file->clean_handovers = 0;
     file->claimed_ms = now_ms;
     if (is_shared(file))

@@ -29,7 +29,6 @@ enum {
     PAGE_OWNERS_WAITERS_MAX = 4096, /* for one file; further sessions get a place when they claim again */
     PAGE_OWNERS_CLEAN_HANDOVERS = 8,
     PAGE_OWNERS_HANDOVER_MS = 10000, /* how long a responsive owner may neither hand over nor write back */
-    PAGE_OWNERS_MEMORY_MS = 60000,   /* after this time without a claim, a file's readers no longer count */
 };
 
 /* A session is a number other than 0. The callbacks must not call back into the table. */

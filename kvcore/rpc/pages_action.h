@@ -5,6 +5,9 @@
 
 #include <stdint.h>
 
+/* After this time without a claim, a node no longer counts the readers of a file. */
+enum { PAGES_MEMORY_MS = 60000 };
+
 enum pages_action : uint32_t {
     PAGES_CLAIM = 1, /* the mount needs pages; fails with -EBUSY until it may have them */
     PAGES_RECLAIM,   /* it has had pages before the node restarted */

@@ -102,12 +102,12 @@ crash_during_write_back() {
     check_mapper 0 new
 }
 
-@test "msync of an unlocked page fails if the daemon crashes" {
+@test "msync of an unlocked page succeeds although the daemon crashes" {
     is_long
     start_mount
     start_mapper none msync
     crash_during_write_back
-    check_mapper 5 old
+    check_mapper 0 new
 }
 
 # Another client writes after the store has applied the first attempt, whose reply the stopped daemon never reads.

@@ -1,6 +1,7 @@
 #include "tests/sim/mount/mount_programs.h"
 
 #include "fsd/coherence/attr_barrier.h"
+#include "kvcore/coherence/page_owners.h"
 #include "kvcore/engine/engine.h"
 #include "tests/sim/mount/mount_calls.h"
 #include "tests/sim/mount/mount_faults.h"
@@ -276,12 +277,25 @@ static void drop_caches(void)
             vfs_drop_caches(&actor->program.host->vfs);
 }
 
+static bool has_writable_mapping(void)
+{
+    for (size_t i = 0; i < sim.count; i++)
+        if (sim.actors[i].calls & 1u << CALL_MAP && !sim.actors[i].program.opens_read_only)
+            return true;
+    return false;
+}
+
 /* The first passes fill the caches, and release the unlinked files that were open. */
 static void check_caching(enum mount_violation kind)
 {
     read_after(UNTHROTTLED_US);
     read_after(IDLE_US);
     read_after(IDLE_US);
+
+    /* Hosts that map a file through O_RDWR first have to show that they only read it. */
+    for (int pass = 0; pass < PAGE_OWNERS_CLEAN_HANDOVERS && has_writable_mapping(); pass++)
+        read_after(0);
+
     uint64_t requests = network_requests();
     read_after(0);
     if (network_requests() != requests)

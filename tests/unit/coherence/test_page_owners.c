@@ -103,7 +103,7 @@ static void sharing_ends_when_no_reader_has_come_for_a_while(void **)
 {
     step(A, PAGES_CLAIM);
     step(A, PAGES_SHARE);
-    now_ms += PAGE_OWNERS_MEMORY_MS;
+    now_ms += PAGES_MEMORY_MS;
     step(B, PAGES_CLAIM);
     assert_int_equal(step(C, PAGES_CLAIM), -EBUSY);
 }
@@ -153,7 +153,7 @@ static void after_any_steps_a_claim_succeeds_once_the_others_are_dead(void **)
     struct rng rng = rng_start(__func__);
     for (int round = 0; round < 2000; round++) {
         for (int i = 0; i < 30; i++) {
-            now_ms += (int64_t)rng_below(&rng, rng_below(&rng, 20) ? 10 : PAGE_OWNERS_MEMORY_MS);
+            now_ms += (int64_t)rng_below(&rng, rng_below(&rng, 20) ? 10 : PAGES_MEMORY_MS);
             is_dead[A + rng_below(&rng, 3)] = !rng_below(&rng, 8);
             step(A + rng_below(&rng, 3), PAGES_CLAIM + (rng_below(&rng, 2) ? 0 : (uint32_t)rng_below(&rng, 6)));
         }

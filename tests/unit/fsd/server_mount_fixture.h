@@ -179,7 +179,13 @@ static inline const int *send_write(struct file file, uint64_t offset, uint32_t 
 
 static inline const int *write_at(struct file file, uint64_t offset) { return send_write(file, offset, 0, 0); }
 
-static inline const int *write_mapped(struct file file) { return send_write(file, 0, 0, FUSE_WRITE_CACHE); }
+/* The kernel has had a page of null bytes. */
+static inline const int *write_mapped(struct file file)
+{
+    twins_add_file(&fs.twins, file.id);
+    twins_record(&fs.twins, file.id, 0, 4096, NULL, 0);
+    return send_write(file, 0, 0, FUSE_WRITE_CACHE);
+}
 
 static inline const int *read_file(struct file file)
 {

@@ -8,22 +8,30 @@ enum { OFFSET = 1 << 16, DATA_BYTES = 1000 /* more than a slot holds */ };
 
 static int steps_left;
 static int repeats; /* the writes that the store has received since the last restart */
+static char stored[DATA_BYTES];
 
 static void fill_page(char *data)
 {
     for (int i = 0; i < DATA_BYTES; i++)
-        data[i] = (char)(i % 127);
+        data[i] = (char)(1 + i % 127);
 }
 
 static const struct kv_reply *check_and_submit(struct backend *backend, const struct kv_request *sent,
                                                struct kv_call *call)
 {
     char data[DATA_BYTES];
+    static const struct bytes piece = {stored, sizeof stored};
+    static const struct kv_reply contents = {.kind = KV_REPLY_BYTES, .pieces = &piece, .count = 1, .bytes = DATA_BYTES};
+    static const struct kv_reply attr = {.kind = KV_REPLY_ATTR, .attr = {ID, 1, S_IFREG, .size = OFFSET + DATA_BYTES}};
+    if (sent->op == KV_OP_STAT || sent->op == KV_OP_READ)
+        return sent->op == KV_OP_STAT ? &attr : &contents;
+
     fill_page(data);
     if (sent->op == KV_OP_WRITE) {
         assert_int_equal(sent->offset, OFFSET);
         assert_true(bytes_equal(sent->value, bytes_make(data, sizeof data)));
-        assert_true(!backend->shared || sent->options & KV_OPT_LOCKED);
+        assert_true((sent->options & KV_OPT_OLD) != 0);
+        assert_int_equal(!!(sent->options & KV_OPT_LOCKED), locks_has(&release.held.locks, ID));
         repeats++;
     }
     return submit(backend, sent, call);
@@ -38,6 +46,8 @@ static void open_file(void)
     request(FUSE_LOOKUP, ROOT_ID, "f", 2);
     request(FUSE_OPEN, ID, &(struct fuse_open_in){.flags = O_RDWR}, sizeof(struct fuse_open_in));
     skip_mark();
+    memset(stored, 0, sizeof stored);
+    twins_record(&fs.twins, ID, OFFSET, 4096, &(struct bytes){stored, sizeof stored}, 1);
 }
 
 static int set_lock(uint64_t owner, uint32_t type, uint64_t end)
@@ -82,7 +92,6 @@ static void start_successor(void)
     skip_mark();
 }
 
-/* The store reports that the file is marked. */
 static void resume(void)
 {
     start_successor();
@@ -151,43 +160,37 @@ static void page_survives_a_crash_during_its_repeat(void **state)
     start_successor();
     store.defer_replies = true;
     assert_int_equal(takeover_resume(&fs), 0);
-    deliver(&(struct kv_reply){0}); /* the file is marked */
     assert_int_equal(repeats, 1);
     restart();
     check_repeated();
 }
 
-static void unlocked_page_is_repeated_only_in_an_embedded_store(void **state)
+static void unlocked_page_is_repeated(void **)
 {
-    (void)state;
     open_file();
     start_write(FUSE_WRITE_CACHE);
     restart();
-    check_failed();
-    store.backend.ops = &mock_store_ops;
-    start_write(FUSE_WRITE_CACHE);
-    crash();
-    start_successor();
-    store.backend.shared = false;
-    takeover_resume(&fs);
     check_repeated();
 }
 
-static void lock_beside_the_page_needs_the_mark(void **state)
+static void page_that_the_store_has_got_is_not_written_again(void **)
 {
-    const uint64_t ends[] = {0, OFFSET - 1, OFFSET + DATA_BYTES - 2};
-    const struct bytes off = bytes_of("0");
-    for (size_t i = 0; i < sizeof ends / sizeof *ends; i++) {
-        open_and_lock(F_WRLCK, ends[i]);
-        start_write(FUSE_WRITE_CACHE);
-        crash();
-        start_successor();
-        store.replies[0] = i ? (struct kv_reply){.error = -ENODATA} : (struct kv_reply){.pieces = &off, .count = 1};
-        takeover_resume(&fs);
-        check_failed();
-        assert_int_equal(stop_daemon(state), 0);
-        begin_mount(state);
-    }
+    open_file();
+    start_write(FUSE_WRITE_CACHE);
+    fill_page(stored);
+    restart();
+    assert_int_equal(kernel.error, 0);
+    assert_int_equal(repeats, 0);
+}
+
+static void repeat_does_not_undo_a_later_write(void **)
+{
+    open_and_lock(F_WRLCK, 0);
+    start_write(FUSE_WRITE_CACHE);
+    fill_page(stored);
+    stored[5] = '!';
+    restart();
+    check_fenced();
 }
 
 static void write_call_is_not_repeated_and_keeps_the_locks(void **state)
@@ -378,7 +381,7 @@ static void unlock_fails_if_the_lock_has_expired_before_the_repeat(void **state)
     start_write(FUSE_WRITE_CACHE);
     crash();
     start_successor();
-    store.replies[1] = store.replies[2] = (struct kv_reply){.error = KV_LOCKLOST};
+    store.replies[0] = store.replies[1] = (struct kv_reply){.error = KV_LOCKLOST};
     takeover_resume(&fs);
     assert_int_equal(kernel.error, EIO);
     restart();
@@ -390,8 +393,9 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(locked_page_is_repeated_after_a_crash_at_any_step),
         TEST(page_survives_a_crash_during_its_repeat),
-        TEST(unlocked_page_is_repeated_only_in_an_embedded_store),
-        TEST(lock_beside_the_page_needs_the_mark),
+        TEST(unlocked_page_is_repeated),
+        TEST(page_that_the_store_has_got_is_not_written_again),
+        TEST(repeat_does_not_undo_a_later_write),
         TEST(write_call_is_not_repeated_and_keeps_the_locks),
         TEST(page_that_the_keeper_has_failed_fences_the_locks),
         TEST(page_that_an_earlier_keeper_has_accepted_is_repeated),

@@ -162,6 +162,7 @@ static void conflict_with_an_open_duplicate_is_final(void **state)
 static int write_through(uint64_t fh, uint32_t write_flags)
 {
     struct fuse_write_in in = {.fh = fh, .size = 1, .write_flags = write_flags};
+    twins_record(&fs.twins, ID, 0, 4096, NULL, 0);
     send_message(FUSE_WRITE, ID, &in, sizeof in, "x");
     return reply_error();
 }

@@ -408,6 +408,10 @@ static void write_uses_its_offset_and_append_does_not(void **state)
     assert_int_equal(((const struct fuse_write_out *)reply_body())->size, 3);
     assert_int_equal(store.requests[1].op, KV_OP_APPEND);
     assert_int_equal(store.requests[1].inode.id, 42);
+
+    twins_add_file(&fs.twins, 42);
+    twins_record(&fs.twins, 42, 4096, 4096, NULL, 0);
+    out.offset = 4096;
     out.write_flags = FUSE_WRITE_CACHE;
     send_message(FUSE_WRITE, 42, &out, sizeof out, "ab");
     assert_int_equal(store.requests[2].op, KV_OP_WRITE);

@@ -9,7 +9,7 @@
 
 #include <cmocka.h>
 
-enum { BLOCK = CRC_BLOCK_BYTES, GROUP = 16 * BLOCK, BYTES = 3 * BLOCK, ID = 7 };
+enum { BLOCK = CRC_BLOCK_BYTES, GROUP = 16 * BLOCK, BYTES = 3 * BLOCK, SECTOR = TWINS_SECTOR_BYTES, ID = 7 };
 
 static struct twins twins;
 static char page[BYTES], stored[BYTES], merged[BYTES];
@@ -70,10 +70,10 @@ static void only_the_changed_span_is_sent(void **)
 {
     expect_span(0, 0, 0);
     page[BLOCK + 5] = '!';
-    expect_span(BLOCK + 5, BLOCK + 6, crc_of_stored(1, 1));
-    page[9] = page[2 * BLOCK] = '!';
+    expect_span(BLOCK, BLOCK + SECTOR, crc_of_stored(1, 1));
+    page[SECTOR + 9] = page[2 * BLOCK] = '!';
     page[BLOCK + 5] = stored[BLOCK + 5];
-    expect_span(9, 2 * BLOCK + 1, crc_of_stored(0, 3));
+    expect_span(SECTOR, 2 * BLOCK + SECTOR, crc_of_stored(0, 3));
 }
 
 static void changes_of_different_bytes_are_merged(void **)
@@ -180,7 +180,7 @@ static void a_store_of_the_value_from_before_a_hole_is_a_change(void **)
     memcpy(page, stored, BLOCK);
     page[200] = (char)('a' + 200 % 23);
     pages.data.len = BLOCK;
-    expect_span(200, 201, crc_of_stored(0, 1));
+    expect_span(0, SECTOR, crc_of_stored(0, 1));
 }
 
 /* The model is an array. Records have any alignment, and arrive in any pieces. */
