@@ -20,7 +20,8 @@ A run fails at once if an acknowledged write is lost, or if a worker hangs. It t
 and SIGBUS are counted by load and fault. A run fails at its end in these cases:
 
 - A load has too few acknowledged writes.
-- Without mount options, there was an error in a round without a fault.
+- Without mount options, there was an error in a round without a fault. The load mkdir is exempt before Linux 6.9,
+  where hosts do not hand pages over, so that one of two conflicting write-backs must fail.
 - Without mount options, a failover alone has caused an error in rows or pwrite.
 
 One loss is accepted, as "Lost locks" in docs/reference/filesystem.md describes: a host that has lost its lock on a lock
@@ -43,7 +44,7 @@ from pathlib import Path
 import faults
 import mapping_loads
 import mapping_model
-from harness import CALL_TIMEOUT_S, Harness
+from harness import CALL_TIMEOUT_S, CAN_MAP_DIRECT, Harness
 from mapping_loads import LOADS, LOCK_FILES, NEED_STORE_LOCKS, WITHOUT_LOCK
 
 MOUNTS = 3
@@ -129,7 +130,7 @@ class Totals:
             if self.acknowledged[load] < ACKNOWLEDGED_PER_ROUND_MIN * rounds:
                 yield f"{load} has too few acknowledged writes"
         for title, errors in list(self.group_errors().items())[:2]:
-            if errors and not options.mount_options:
+            if not options.mount_options and any(CAN_MAP_DIRECT or not load.endswith("mkdir") for load, _, _ in errors):
                 yield f"there were errors {title}"
 
 
@@ -157,13 +158,14 @@ class Round:
     def run(self, injector):
         self.create_files()
         until = multiprocessing.Value("d", time.monotonic() + ROUND_MAX_S, lock=False)
+        round_s = self.options.round_seconds * len(self.files) ** 0.5  # the loads share the CPUs
         try:
             for worker in self.workers:
                 worker.start(until, self.options.seed)
-            time.sleep(self.options.round_seconds * self.rng.uniform(0.3, 0.7))
+            time.sleep(round_s * self.rng.uniform(0.3, 0.7))
             if injector:
                 self.fault = injector.inject()
-            time.sleep(self.options.round_seconds / 2)
+            time.sleep(round_s / 2)
             until.value = time.monotonic()
             self.await_workers()
         finally:
@@ -266,7 +268,7 @@ def repeat_command(options):
 def parse_options():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=20)
-    parser.add_argument("--round-seconds", type=float, default=1, help="without the fault; more suits a slow machine (1)")
+    parser.add_argument("--round-seconds", type=float, default=1, help="for one load; more suits a slow machine (1)")
     parser.add_argument("--seed", type=int, default=os.environ.get("KV_TEST_SEED", "1"))
     parser.add_argument("--lease", type=float, help="the server's --lease, in seconds (10, or 3 with --faults)")
     parser.add_argument("--sentinels", action="store_true", help="let three sentinels perform the failovers")
