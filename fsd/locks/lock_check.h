@@ -23,8 +23,8 @@ struct lock_mount {
     /* Called before an unlock without a caller is sent. If it returns true, the unlock is left to a later call of
      * lock_release_resume_unlock. May be NULL. */
     bool (*delay_unlock)(void *user, const struct kv_request *unlock);
-    /* Called before a lock ends without a caller. Returns true if it has passed the unlock to lock_release_defer. May be
-     * NULL. */
+    /* Called before a lock ends without a caller. Returns true if it has passed the unlock to lock_release_defer.
+     * May be NULL. */
     bool (*write_back_mappings)(void *user, const struct kv_request *unlock);
     void *user;
 };

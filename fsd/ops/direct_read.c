@@ -8,6 +8,7 @@
 #include "fsd/ops/ops.h"
 
 #include "fsd/locks/lock_release.h"
+#include "fsd/ops/bdb_turns.h"
 #include "fsd/request/call.h"
 #include "fsd/request/inode_refresh.h"
 #include "fsd/writeback/writeback.h"
@@ -24,6 +25,7 @@ static void expire_older_size(struct fs *fs, uint64_t id)
 
 static const struct kv_request *finish_read(struct fs_call *call, const struct kv_reply *reply)
 {
+    bdb_turns_on_read(call, reply);
     expire_older_size(call->fs, call->id);
     return finish_data(call, reply);
 }
@@ -33,6 +35,7 @@ static const struct kv_request *finish_blocks(struct fs_call *call, const struct
 {
     if (reply->error || !call->sent.number)
         return finish_read(call, reply);
+    bdb_turns_on_read(call, reply);
     struct bytes data = kv_reply_bytes(reply);
     uint64_t skipped = MIN(call->offset - call->sent.offset, data.len);
     expire_older_size(call->fs, call->id);

@@ -3,6 +3,7 @@
 
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/direct_io.h"
+#include "fsd/ops/bdb_turns.h"
 #include "fsd/ops/caller.h"
 #include "fsd/ops/mapped_write.h"
 #include "fsd/ops/paged_write.h"
@@ -309,6 +310,7 @@ static bool may_have_capability(struct kernel_request *req)
 void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t size, off_t offset,
               struct kernel_file *file)
 {
+    bdb_turns_on_write(req, id_of_ino(ino), (uint64_t)offset, bytes_make(data, size), file->writepage);
     if (file->writepage) {
         direct_io_record_buffered(fs_of(req), id_of_ino(ino), file);
         mapped_write_start(req, &(struct dirty_pages){id_of_ino(ino), (uint64_t)offset, bytes_make(data, size)});

@@ -12,6 +12,7 @@
 #include "fsd/control/control_files.h"
 #include "fsd/host/inode_probe.h"
 #include "fsd/locks/wal_files.h"
+#include "fsd/ops/bdb_turns.h"
 #include "fsd/ops/mapped_write.h"
 #include "fsd/ops/wal_pages.h"
 #include "fsd/request/call.h"
@@ -227,6 +228,7 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
     const struct inode_state *state = attr_barrier_state(barrier, call->id);
     if (reply->error)
         return reply_with_result(call, reply);
+    bdb_turns_on_read(call, reply);
     if (fs_has_buffered_data(call->fs, call->id))
         return finish_overtaken_read(call, reply);
     /* The next mapping of a direct handle drops these pages. */
