@@ -3,20 +3,24 @@
 #include "fsd/cache/lookup_counts.h"
 #include "fsd/keeper/records.h"
 #include "kvcore/base/check.h"
-#include "kvcore/rpc/range_crc.h"
+#include "kvcore/rpc/range_hash.h"
 
 #include <search.h>
 #include <stdlib.h>
 #include <sys/param.h>
 #include <unistd.h>
 
-enum { BLOCK_BYTES = CRC_BLOCK_BYTES, GROUP_BLOCKS = RECORD_PAGE_CRCS_MAX, GROUP_BYTES = GROUP_BLOCKS * BLOCK_BYTES };
+enum {
+    BLOCK_BYTES = HASH_BLOCK_BYTES,
+    GROUP_BLOCKS = RECORD_PAGE_HASHES_MAX,
+    GROUP_BYTES = GROUP_BLOCKS * BLOCK_BYTES
+};
 
 struct twin_group {
-    uint64_t offset;             /* must be first */
-    uint64_t crcs[GROUP_BLOCKS]; /* 0 for a block of which nothing is known */
-    char *copies;                /* GROUP_BYTES, or NULL */
-    unsigned copied_blocks;      /* a bit for each valid block in `copies` */
+    uint64_t offset;               /* must be first */
+    uint64_t hashes[GROUP_BLOCKS]; /* 0 for a block of which nothing is known */
+    char *copies;                  /* GROUP_BYTES, or NULL */
+    unsigned copied_blocks;        /* a bit for each valid block in `copies` */
     TAILQ_ENTRY(twin_group) link;
 };
 
@@ -117,7 +121,7 @@ static void free_file(struct twins *twins, struct twin_file *file)
 
 void twins_init(struct twins *twins)
 {
-    *twins = (struct twins){.copy_bytes_max = TWINS_BYTES_MAX, .zero_crc = range_crc_of_block(ZEROS)};
+    *twins = (struct twins){.copy_bytes_max = TWINS_BYTES_MAX, .zero_hash = range_hash_of_block(ZEROS)};
     TAILQ_INIT(&twins->copied);
 }
 
@@ -142,7 +146,7 @@ void twins_remove_file(struct twins *twins, uint64_t id)
     if (!file)
         return;
     if (file->groups)
-        records_append(twins->journal, RECORD_PAGE_CRCS, ino_of_id(id), 0);
+        records_append(twins->journal, RECORD_PAGE_HASHES, ino_of_id(id), 0);
     free_file(twins, file);
 }
 
@@ -150,15 +154,15 @@ void twins_remove_file(struct twins *twins, uint64_t id)
 
 static unsigned index_of(uint64_t offset) { return offset % GROUP_BYTES / BLOCK_BYTES; }
 
-static uint64_t crc_of(const struct twin_group *group, uint64_t offset)
+static uint64_t hash_of(const struct twin_group *group, uint64_t offset)
 {
-    return group ? group->crcs[index_of(offset)] : 0;
+    return group ? group->hashes[index_of(offset)] : 0;
 }
 
 /* Returns the twin of the block that contains `offset`, or NULL. */
 static const char *twin_of(const struct twins *twins, const struct twin_group *group, uint64_t offset)
 {
-    if (crc_of(group, offset) == twins->zero_crc)
+    if (hash_of(group, offset) == twins->zero_hash)
         return ZEROS;
     bool has_copy = group && group->copied_blocks & 1u << index_of(offset);
     return has_copy ? group->copies + index_of(offset) * BLOCK_BYTES : nullptr;
@@ -168,9 +172,9 @@ static const char *twin_of(const struct twins *twins, const struct twin_group *g
 static void set_block(struct twins *twins, struct twin_group *group, uint64_t offset, const char *block)
 {
     unsigned index = index_of(offset);
-    group->crcs[index] = block ? range_crc_of_block(block) : 0;
+    group->hashes[index] = block ? range_hash_of_block(block) : 0;
     group->copied_blocks &= ~(1u << index);
-    if (!block || group->crcs[index] == twins->zero_crc || !reserve_copies(twins, group))
+    if (!block || group->hashes[index] == twins->zero_hash || !reserve_copies(twins, group))
         return;
 
     memcpy(group->copies + index * BLOCK_BYTES, block, BLOCK_BYTES);
@@ -181,9 +185,9 @@ static void set_block(struct twins *twins, struct twin_group *group, uint64_t of
 
 static void save_group(const struct twins *twins, uint64_t id, const struct twin_group *group)
 {
-    struct record_page_crcs payload = {.offset = group->offset};
-    memcpy(payload.crcs, group->crcs, sizeof payload.crcs);
-    journal_append(twins->journal, (struct journal_record){RECORD_PAGE_CRCS, .ino = ino_of_id(id)},
+    struct record_page_hashes payload = {.offset = group->offset};
+    memcpy(payload.hashes, group->hashes, sizeof payload.hashes);
+    journal_append(twins->journal, (struct journal_record){RECORD_PAGE_HASHES, .ino = ino_of_id(id)},
                    bytes_make(&payload, sizeof payload));
 }
 
@@ -223,7 +227,7 @@ static void record_part(struct twins *twins, struct twin_group *group, uint64_t 
         return;
     }
 
-    /* Without the twin, the CRC of the new block cannot be computed. */
+    /* Without the twin, the hash of the new block cannot be computed. */
     char block[BLOCK_BYTES];
     const char *twin = twin_of(twins, group, offset);
     if (twin) {
@@ -289,30 +293,30 @@ bool twins_find_changes(const struct twins *twins, const struct dirty_pages *pag
 {
     const struct twin_file *file = find(&twins->files, pages->id);
     struct changed_span span = {0};
-    uint64_t crc = 0;
+    uint64_t hash = 0;
     CHECK(pages->offset % BLOCK_BYTES == 0);
     for (size_t start = 0; start < pages->data.len; start += BLOCK_BYTES) {
         uint64_t offset = pages->offset + start;
         const struct twin_group *group = find_group(file, offset);
-        if (!crc_of(group, offset))
+        if (!hash_of(group, offset))
             return false;
 
-        /* The checksum covers unchanged blocks only between two changed ones. */
+        /* The hash covers unchanged blocks only between two changed ones. */
         const struct changed_span changes =
             find_block_changes(twin_of(twins, group, offset), block_of(pages->data, start), start);
         if (span.end || changes.end)
-            crc = range_crc_add(crc, crc_of(group, offset));
+            hash = range_hash_add(hash, hash_of(group, offset));
         if (changes.end)
-            span = (struct changed_span){span.end ? span.start : changes.start, changes.end, crc};
+            span = (struct changed_span){span.end ? span.start : changes.start, changes.end, hash};
     }
     *ret_span = span;
     return true;
 }
 
-/* Returns whether the stored block is the one that the kernel has got. `crc` is 0 if that is unknown. */
-static bool is_unchanged(const char *stored_block, uint64_t crc, const struct stored_pages *stored)
+/* Returns whether the stored block is the one that the kernel has got. `hash` is 0 if that is unknown. */
+static bool is_unchanged(const char *stored_block, uint64_t hash, const struct stored_pages *stored)
 {
-    return crc ? range_crc_of_block(stored_block) == crc : stored->has_only_own_writes;
+    return hash ? range_hash_of_block(stored_block) == hash : stored->has_only_own_writes;
 }
 
 static bool merge_block(const struct twins *twins, const struct twin_group *group, const struct dirty_pages *pages,
@@ -328,7 +332,7 @@ static bool merge_block(const struct twins *twins, const struct twin_group *grou
         return true;
 
     const char *twin = twin_of(twins, group, pages->offset + start);
-    if (!twin && !is_unchanged(current, crc_of(group, pages->offset + start), stored))
+    if (!twin && !is_unchanged(current, hash_of(group, pages->offset + start), stored))
         return false;
     if (!twin)
         twin = current;
@@ -356,8 +360,16 @@ bool twins_merge(const struct twins *twins, const struct dirty_pages *pages, con
 
 /* --- the journal --- */
 
+struct record_copy {
+    uint64_t offset;
+    char block[BLOCK_BYTES];
+};
+
+typedef void group_saver(const struct twins *twins, uint64_t id, const struct twin_group *group);
+
 struct saved_file {
     const struct twins *twins;
+    group_saver *save;
     uint64_t id;
 };
 
@@ -365,17 +377,49 @@ static void visit_group(const void *node, VISIT order, void *user)
 {
     const struct saved_file *file = user;
     if (order == postorder || order == leaf)
-        save_group(file->twins, file->id, *(struct twin_group *const *)node);
+        file->save(file->twins, file->id, *(struct twin_group *const *)node);
 }
 
-static void visit_file(const void *node, VISIT order, void *twins)
+static void visit_file(const void *node, VISIT order, void *user)
 {
     const struct twin_file *file = *(struct twin_file *const *)node;
+    ((struct saved_file *)user)->id = file->id;
     if (order == postorder || order == leaf)
-        twalk_r(file->groups, visit_group, &(struct saved_file){twins, file->id});
+        twalk_r(file->groups, visit_group, user);
 }
 
-void twins_save(const struct twins *twins) { twalk_r(twins->files, visit_file, (void *)twins); }
+void twins_save(const struct twins *twins)
+{
+    twalk_r(twins->files, visit_file, &(struct saved_file){twins, .save = save_group});
+}
+
+static void save_copies(const struct twins *twins, uint64_t id, const struct twin_group *group)
+{
+    const struct journal_record record = {RECORD_PAGE_HASHES, .flags = RECORD_IS_COPY, .ino = ino_of_id(id)};
+    for (unsigned index = 0; index < GROUP_BLOCKS; index++) {
+        if (!(group->copied_blocks & 1u << index))
+            continue;
+        struct record_copy payload;
+        payload.offset = group->offset + index * BLOCK_BYTES;
+        memcpy(payload.block, group->copies + index * BLOCK_BYTES, BLOCK_BYTES);
+        journal_append(twins->journal, record, bytes_make(&payload, sizeof payload));
+    }
+}
+
+void twins_save_copies(const struct twins *twins)
+{
+    twalk_r(twins->files, visit_file, &(struct saved_file){twins, .save = save_copies});
+}
+
+/* A copy from an earlier upgrade is valid only while its block has the same hash. */
+static void restore_hashes(struct twin_group *group, const struct record_page_hashes *payload)
+{
+    for (unsigned index = 0; index < GROUP_BLOCKS; index++) {
+        if (group->hashes[index] != payload->hashes[index])
+            group->copied_blocks &= ~(1u << index);
+        group->hashes[index] = payload->hashes[index];
+    }
+}
 
 void twins_restore(struct twins *twins, const struct journal_record *record)
 {
@@ -385,11 +429,18 @@ void twins_restore(struct twins *twins, const struct journal_record *record)
         return;
     }
 
-    struct record_page_crcs payload;
+    if (record->flags & RECORD_IS_COPY) {
+        struct record_copy copy;
+        records_copy_payload(record, &copy, sizeof copy);
+        twins_record(twins, id, copy.offset, BLOCK_BYTES, &(struct bytes){copy.block, BLOCK_BYTES}, 1);
+        return;
+    }
+
+    struct record_page_hashes payload;
     records_copy_payload(record, &payload, sizeof payload);
     twins_add_file(twins, id);
     struct twin_file *file = find(&twins->files, id);
     struct twin_group *group = file ? find_or_add_group(twins, file, payload.offset) : nullptr;
     if (group)
-        memcpy(group->crcs, payload.crcs, sizeof group->crcs);
+        restore_hashes(group, &payload);
 }

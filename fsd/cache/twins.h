@@ -7,13 +7,13 @@
  *
  *   the mount has    when                                         the write-back
  *   the twin         usually; null bytes need no copy             is merged, unless the same byte has changed
- *   only its CRC     beyond TWINS_BYTES_MAX, or after a restart   fails
+ *   only its hash    beyond TWINS_BYTES_MAX, or after a crash     fails
  *   nothing          the page was cached before the file was      fails if another client has changed any part
  *                    added, or partly overwritten without a copy  of the file
  *
  * A twin that differs from the kernel's page would hide a store of the twin's value. So once a file has been added,
  * everything that puts data into its pages must be recorded. The kernel does not report that it has dropped a page, and
- * need not: the next READ replaces the twin. A CRC and its links take 0.3 % of the data.
+ * need not: the next READ replaces the twin. A hash and its links take 0.3 % of the data.
  */
 #ifndef KV_FSD_CACHE_TWINS_H
 #define KV_FSD_CACHE_TWINS_H
@@ -30,12 +30,12 @@ struct journal_record;
 
 struct twins {
     size_t copy_bytes, copy_bytes_max;
-    size_t group_count;      /* a group has the CRCs of 64 KiB */
+    size_t group_count;      /* a group has the hashes of 64 KiB */
     struct journal *journal; /* borrowed; may be NULL */
     /* The fields below are private. */
     void *files;                     /* tsearch(3) tree */
     TAILQ_HEAD(, twin_group) copied; /* the groups that have copies, least recently recorded first */
-    uint64_t zero_crc;
+    uint64_t zero_hash;
 };
 
 void twins_init(struct twins *twins);
@@ -65,7 +65,7 @@ struct dirty_pages {
 /* The part of a write-back from the first sector that may have changed to the last. */
 struct changed_span {
     size_t start, end; /* in dirty_pages.data; equal if nothing has changed */
-    uint64_t crc;      /* of the blocks that it overlaps, before the change (kvcore/rpc/range_crc.h) */
+    uint64_t hash;     /* of the blocks that it overlaps, before the change (kvcore/rpc/range_hash.h) */
 };
 
 /* Returns false if the mount knows nothing of one of the blocks. */
@@ -77,7 +77,7 @@ struct stored_pages {
     /* No other client has changed the file since the kernel got its pages. A byte that differs from its twin is then
      * from a direct write of this host, which was concurrent with the program's store. */
     bool has_only_own_writes;
-    bool may_have_write_back; /* an earlier daemon may have sent the same write-back */
+    bool may_have_write_back; /* an earlier daemon may have sent it, and no other client the same bytes */
 };
 
 /* Writes the stored bytes with this host's changes to `merged`, which is as long as the write-back. Returns false if
@@ -85,8 +85,10 @@ struct stored_pages {
 [[nodiscard]] bool twins_merge(const struct twins *twins, const struct dirty_pages *pages,
                                const struct stored_pages *stored, char *merged);
 
-/* Appends all CRCs to the journal. */
+/* Appends all hashes to the journal. */
 void twins_save(const struct twins *twins);
+/* Appends the copies too. They are too large to keep there, so only an upgrade passes them on. */
+void twins_save_copies(const struct twins *twins);
 void twins_restore(struct twins *twins, const struct journal_record *record);
 
 #endif

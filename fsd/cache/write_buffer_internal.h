@@ -33,7 +33,7 @@ struct write_buffer_file {
     /* The effect of all changes since the file became dirty. `known` has the options of a setattr that would set the
      * valid fields. Without KV_OPT_SIZE, the size is a minimum. */
     struct kv_attr attr;
-    uint64_t known;
+    enum kv_option known;
 };
 
 struct write_buffer_file *write_buffer_find_file(const struct write_buffer *buffer, uint64_t id);

@@ -100,7 +100,7 @@ static const struct kv_request *request_stored(struct fs_call *call);
 static const struct kv_request *finish_write(struct fs_call *call, const struct kv_reply *reply)
 {
     fs_record_write(call, reply, 0);
-    if (reply->error == KV_CONFLICT && call->saved_request.options & (KV_OPT_CRC | KV_OPT_OLD))
+    if (reply->error == KV_CONFLICT && call->saved_request.options & (KV_OPT_HASH | KV_OPT_OLD))
         return request_stored(call);
     return reply->error ? fail(call, reply->error) : succeed(call);
 }
@@ -119,6 +119,15 @@ static struct kv_request *request_write(struct fs_call *call, size_t start, stru
     return &call->saved_request;
 }
 
+/* Returns whether equal bytes in the store are from the first attempt. Without a lock, they may as well be from another
+ * host that has incremented the same counter. The clients of an embedded store end with its daemon. */
+static bool may_be_applied(const struct fs_call *call)
+{
+    const struct lock_release *release = call->fs->lock_release;
+    bool is_locked = release && locks_has(&release->held.locks, call->id);
+    return call->req->is_repeated && (is_locked || !call->fs->backend->shared);
+}
+
 static const struct kv_request *finish_read(struct fs_call *call, const struct kv_reply *reply)
 {
     struct fs *fs = call->fs;
@@ -134,7 +143,7 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
     call->write_back.may_lack_writes |= inode_state_may_lack_writes(state);
     const struct stored_pages stored = {buf_bytes(bytes),
                                         .has_only_own_writes = state->is_leased && !call->write_back.may_lack_writes,
-                                        .may_have_write_back = call->req->is_repeated};
+                                        .may_have_write_back = may_be_applied(call)};
     const struct dirty_pages pages = pages_of(call);
     char *merged = bytes->data + bytes->len;
     if (!twins_merge(&fs->twins, &pages, &stored, merged)) {
@@ -247,8 +256,8 @@ static void write_changes(struct kernel_request *req, const struct dirty_pages *
     }
     struct kv_request *write =
         request_write(call, span.start, bytes_make(call->saved_bytes.data + span.start, span.end - span.start));
-    write->options |= KV_OPT_CRC;
-    write->crc = span.crc;
+    write->options |= KV_OPT_HASH;
+    write->hash = span.hash;
     fs_submit(call, write);
 }
 

@@ -1,6 +1,6 @@
 /* Writes back the pages of a mapping without undoing bytes that this host has not seen (twins.h):
  *
- *   write the changed span, with its CRC ──> done
+ *   write the changed span, with its hash ──> done
  *      │ another write has changed those blocks
  *      v
  *   read them ──> merge ──> write the changes, with the old bytes ──> done

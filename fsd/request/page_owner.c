@@ -146,7 +146,7 @@ static void serve(struct owned_pages *file, struct parked_read read, bool claims
     file->owner->serve(read.req, file->id, read.offset, read.size, claims);
 }
 
-/* A READ that is served with a claim waits for the store like any other, so an outage and signals need no rules here. */
+/* A READ with a claim waits for the store like any other, so outages and signals need no rules here. */
 static void serve_parked(struct owned_pages *file, bool claims)
 {
     struct buf parked = file->parked;
@@ -373,10 +373,10 @@ static void step_holding(struct owned_pages *file)
     if (!file->is_wanted)
         return;
 
-    /* An unlock has often dropped the pages already. */
+    /* An unlock may have dropped the pages already. A write-back shows that the program has run, and ended a step. */
     if (!has_pages(file) && !has_request(file, true))
         end_handover(file, PAGES_HAND_OVER);
-    else if (now_ms(file) - file->since_ms >= file->tenure_ms)
+    else if (file->is_written || now_ms(file) - file->since_ms >= file->tenure_ms)
         start_handover(file);
 }
 

@@ -5,7 +5,7 @@
  * (slots.h), and the successor runs it again.
  *
  * The store may have applied the first attempt, and another host may have written since. So the repeat compares the
- * stored blocks with the CRCs in the journal (mapped_write.h). SQLite's shared index needs no such check: its
+ * stored blocks with the hashes in the journal (mapped_write.h). SQLite's shared index needs no such check: its
  * write-back has only bytes that the mount's locks guard, and the store rejects it if those are lost.
  *
  * A write that cannot run again fails. The mount logs the file, and the kernel reports the error at the next msync(2),

@@ -42,7 +42,7 @@
 #define KV_OPT_TURN KV_OPT_MODE
 /* With KV_OPT_TURN: the client follows the rules of kvcore/locks/wal_index.h. Its name is `checked`. */
 #define KV_OPT_SHARES_INDEX KV_OPT_CHECKED
-#define KV_MAPPING_OPTIONS  (KV_OPT_CRC | KV_OPT_OLD | KV_OPT_PAGES)
+#define KV_MAPPING_OPTIONS  (KV_OPT_HASH | KV_OPT_OLD | KV_OPT_PAGES)
 #define KV_TURN_OPTIONS     (KV_OPT_TURN | KV_OPT_SHARES_INDEX)
 
 #define KV_OP_LIST(X)                                                                                                  \
@@ -251,7 +251,7 @@
     X(USER, "user", BYTES, user)                                                                                       \
     X(REPLACE, "replace", BOOL, op)                                                                                    \
     X(ID, "id", UINT, inode.id)                                                                                        \
-    X(CRC, "crc", UINT, crc)                                                                                           \
+    X(HASH, "hash", UINT, hash)                                                                                        \
     X(OLD, "old", BYTES, old)                                                                                          \
     X(PAGES, "pages", UINT32, mode)
 

@@ -138,7 +138,7 @@ struct kv_request {
     uint64_t target_offset;
     union {
         uint64_t if_version;
-        uint64_t crc; /* write: the checksum that its blocks must have (range_crc.h) */
+        uint64_t hash; /* write: the hash that its blocks must have (range_hash.h) */
     };
     uint32_t mode;
     uint32_t umask; /* mode bits to clear in a new inode, unless the directory has a default ACL */

@@ -1,7 +1,7 @@
 #include "kvcore/store/ops/conditional_write.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/rpc/range_crc.h"
+#include "kvcore/rpc/range_hash.h"
 
 enum { PIECES_MAX = 16 };
 
@@ -16,25 +16,25 @@ static void copy_range(const struct inode *file, uint64_t offset, uint64_t lengt
     }
 }
 
-static uint64_t crc_of_block(const struct inode *file, uint64_t start)
+static uint64_t hash_of_block(const struct inode *file, uint64_t start)
 {
     struct bytes piece;
     uint64_t bytes = 0;
-    if (tree_value(file, start, CRC_BLOCK_BYTES, &piece, 1, &bytes) && bytes == CRC_BLOCK_BYTES)
-        return range_crc_of_block(piece.data);
+    if (tree_value(file, start, HASH_BLOCK_BYTES, &piece, 1, &bytes) && bytes == HASH_BLOCK_BYTES)
+        return range_hash_of_block(piece.data);
 
-    char block[CRC_BLOCK_BYTES] = {0};
+    char block[HASH_BLOCK_BYTES] = {0};
     uint64_t left = inode_size(file) - start;
     copy_range(file, start, left < sizeof block ? left : sizeof block, block);
-    return range_crc_of_block(block);
+    return range_hash_of_block(block);
 }
 
-static bool has_crc(const struct inode *file, const struct kv_request *write)
+static bool has_hash(const struct inode *file, const struct kv_request *write)
 {
-    uint64_t crc = 0, end = write->offset + write->value.len;
-    for (uint64_t start = write->offset - write->offset % CRC_BLOCK_BYTES; start < end; start += CRC_BLOCK_BYTES)
-        crc = range_crc_add(crc, crc_of_block(file, start));
-    return crc == write->crc;
+    uint64_t hash = 0, end = write->offset + write->value.len;
+    for (uint64_t start = write->offset - write->offset % HASH_BLOCK_BYTES; start < end; start += HASH_BLOCK_BYTES)
+        hash = range_hash_add(hash, hash_of_block(file, start));
+    return hash == write->hash;
 }
 
 /* Applies the bytes that differ between the value and `old`. Returns false if one of them has changed already. */
@@ -60,7 +60,7 @@ int conditional_write_check(struct exec *exec, const struct inode *file, struct 
     const struct kv_request *write = exec->request;
     size_t length = write->value.len;
     if (write->options & KV_OPT_TRUNCATE)
-        return kv_reply_fail(exec->reply, -EINVAL, "write: the option truncate excludes crc and old");
+        return kv_reply_fail(exec->reply, -EINVAL, "write: the option truncate excludes hash and old");
     if (write->options & KV_OPT_OLD && write->old.len != length)
         return kv_reply_fail(exec->reply, -EINVAL, "write: the option old must be as long as the value");
 
@@ -70,7 +70,7 @@ int conditional_write_check(struct exec *exec, const struct inode *file, struct 
     if (!length)
         return 0;
 
-    if (write->options & KV_OPT_CRC && !has_crc(file, write))
+    if (write->options & KV_OPT_HASH && !has_hash(file, write))
         return fail_as_conflict(exec);
     if (!(write->options & KV_OPT_OLD))
         return 0;

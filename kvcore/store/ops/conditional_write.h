@@ -7,7 +7,7 @@
 
 #include "kvcore/store/exec/exec.h"
 
-/* Checks the options `crc` and `old` against the file. With `old`, fills the empty buffer `merged` with the data that
+/* Checks the options `hash` and `old` against the file. With `old`, fills the empty buffer `merged` with the data that
  * must be written instead of the request's value; the caller closes it. Returns KV_CONFLICT, -EINVAL or -ENOMEM on
  * failure. */
 [[nodiscard]] int conditional_write_check(struct exec *exec, const struct inode *file, struct buf *merged);

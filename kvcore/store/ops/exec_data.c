@@ -96,7 +96,7 @@ int exec_WRITE(struct exec *exec)
     if (request->options & KV_OPT_SIZE && inode_size(inode) < request->size)
         return kv_reply_fail(exec->reply, -ERANGE, "write: the file is shorter than the option size requires");
 
-    if (request->options & (KV_OPT_CRC | KV_OPT_OLD))
+    if (request->options & (KV_OPT_HASH | KV_OPT_OLD))
         return write_conditionally(exec, inode);
     return request->options & KV_OPT_TRUNCATE ? rewrite(exec, inode) : write_range(exec, inode, request->value);
 }

@@ -119,6 +119,7 @@ restart_command() { echo "pid=\$(sed -n 's/^pid: //p' $A/.kvfs/stats); kill -STO
 check_restarts() {
     check modified_during "$(restart_command)"
     check modified_during "kvfs --restart $A"
+    check beside_a_writer "kvfs --restart $A && $SET_BYTE"
     check written_during "$(restart_command "$SET_BYTE")"
     check pages_of_a_reader "$(restart_command)" "$(restart_command "$SET_BYTE")"
 }

@@ -173,9 +173,18 @@ static void unlocked_page_is_repeated(void **)
     check_repeated();
 }
 
-static void page_that_the_store_has_got_is_not_written_again(void **)
+static void equal_bytes_may_be_another_hosts_without_a_lock(void **)
 {
     open_file();
+    start_write(FUSE_WRITE_CACHE);
+    fill_page(stored);
+    restart();
+    check_failed();
+}
+
+static void locked_page_that_the_store_has_got_is_not_written_again(void **)
+{
+    open_and_lock(F_RDLCK, 0);
     start_write(FUSE_WRITE_CACHE);
     fill_page(stored);
     restart();
@@ -394,7 +403,8 @@ int main(void)
         TEST(locked_page_is_repeated_after_a_crash_at_any_step),
         TEST(page_survives_a_crash_during_its_repeat),
         TEST(unlocked_page_is_repeated),
-        TEST(page_that_the_store_has_got_is_not_written_again),
+        TEST(equal_bytes_may_be_another_hosts_without_a_lock),
+        TEST(locked_page_that_the_store_has_got_is_not_written_again),
         TEST(repeat_does_not_undo_a_later_write),
         TEST(write_call_is_not_repeated_and_keeps_the_locks),
         TEST(page_that_the_keeper_has_failed_fences_the_locks),

@@ -417,7 +417,7 @@ static bool knows_page(void)
                               &(struct changed_span){0});
 }
 
-static void crcs_of_pages_survive_crashes_until_the_kernel_forgets_the_file(void **)
+static void hashes_of_pages_survive_crashes_until_the_kernel_forgets_the_file(void **)
 {
     open_file();
     twins_record(&fs.twins, ID, 4096, 4096, &(struct bytes){"data", 4}, 1);
@@ -614,7 +614,7 @@ int main(void)
         TEST(flush_unlocks_after_any_crash),
         TEST(release_unlocks_after_any_crash),
         TEST(fsync_reports_a_lost_write_once_after_any_crash),
-        TEST(crcs_of_pages_survive_crashes_until_the_kernel_forgets_the_file),
+        TEST(hashes_of_pages_survive_crashes_until_the_kernel_forgets_the_file),
         TEST(unsent_unlocks_survive_a_crash_and_are_sent_once),
         TEST(lock_does_not_overtake_an_unlock_that_the_keeper_has_acknowledged),
         TEST(signal_does_not_shorten_an_inherited_grant),

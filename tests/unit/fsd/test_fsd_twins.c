@@ -1,6 +1,6 @@
 /* Tests what the mount knows of the kernel's pages, and how it merges their write-back with the store's contents. */
 #include "fsd/cache/twins.h"
-#include "kvcore/rpc/range_crc.h"
+#include "kvcore/rpc/range_hash.h"
 #include "tests/support/rng.h"
 
 #include <setjmp.h>
@@ -9,7 +9,7 @@
 
 #include <cmocka.h>
 
-enum { BLOCK = CRC_BLOCK_BYTES, GROUP = 16 * BLOCK, BYTES = 3 * BLOCK, SECTOR = TWINS_SECTOR_BYTES, ID = 7 };
+enum { BLOCK = HASH_BLOCK_BYTES, GROUP = 16 * BLOCK, BYTES = 3 * BLOCK, SECTOR = TWINS_SECTOR_BYTES, ID = 7 };
 
 static struct twins twins;
 static char page[BYTES], stored[BYTES], merged[BYTES];
@@ -41,21 +41,21 @@ static int end(void **)
 
 static bool merge(void) { return twins_merge(&twins, &pages, &store, merged); }
 
-static uint64_t crc_of_stored(size_t first_block, size_t count)
+static uint64_t hash_of_stored(size_t first_block, size_t count)
 {
-    uint64_t crc = 0;
+    uint64_t hash = 0;
     for (size_t i = first_block; i < first_block + count; i++)
-        crc = range_crc_add(crc, range_crc_of_block(stored + i * BLOCK));
-    return crc;
+        hash = range_hash_add(hash, range_hash_of_block(stored + i * BLOCK));
+    return hash;
 }
 
-static void expect_span(size_t start, size_t end, uint64_t crc)
+static void expect_span(size_t start, size_t end, uint64_t hash)
 {
     struct changed_span span;
     assert_true(twins_find_changes(&twins, &pages, &span));
     assert_int_equal(span.start, start);
     assert_int_equal(span.end, end);
-    assert_int_equal(span.crc, crc);
+    assert_int_equal(span.hash, hash);
 }
 
 /* Displaces the copies of the first group. */
@@ -70,10 +70,10 @@ static void only_the_changed_span_is_sent(void **)
 {
     expect_span(0, 0, 0);
     page[BLOCK + 5] = '!';
-    expect_span(BLOCK, BLOCK + SECTOR, crc_of_stored(1, 1));
+    expect_span(BLOCK, BLOCK + SECTOR, hash_of_stored(1, 1));
     page[SECTOR + 9] = page[2 * BLOCK] = '!';
     page[BLOCK + 5] = stored[BLOCK + 5];
-    expect_span(SECTOR, 2 * BLOCK + SECTOR, crc_of_stored(0, 3));
+    expect_span(SECTOR, 2 * BLOCK + SECTOR, hash_of_stored(0, 3));
 }
 
 static void changes_of_different_bytes_are_merged(void **)
@@ -117,7 +117,7 @@ static void beyond_the_bound_any_change_of_the_block_is_a_conflict(void **)
 {
     exceed_the_bound();
     page[10] = 'A';
-    expect_span(0, BYTES, crc_of_stored(0, 3));
+    expect_span(0, BYTES, hash_of_stored(0, 3));
     assert_true(merge());
     assert_memory_equal(merged, page, BYTES);
 
@@ -180,7 +180,7 @@ static void a_store_of_the_value_from_before_a_hole_is_a_change(void **)
     memcpy(page, stored, BLOCK);
     page[200] = (char)('a' + 200 % 23);
     pages.data.len = BLOCK;
-    expect_span(0, SECTOR, crc_of_stored(0, 1));
+    expect_span(0, SECTOR, hash_of_stored(0, 1));
 }
 
 /* The model is an array. Records have any alignment, and arrive in any pieces. */

@@ -1,7 +1,7 @@
 /* Tests the store's operations through store_execute, with a mock clock. */
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
-#include "kvcore/rpc/range_crc.h"
+#include "kvcore/rpc/range_hash.h"
 #include "kvcore/store/exec/store.h"
 #include "kvcore/store/lifecycle.h"
 #include "kvcore/store/ops/execute.h"
@@ -511,31 +511,30 @@ static int write_at(struct fixture *fixture, const char *key, uint64_t offset, s
 }
 
 /* Writes to the key f, on condition that the blocks from `first` on have the contents `blocks`. */
-static int write_if_crc(struct fixture *fixture, uint64_t offset, const char *value, const char *blocks, size_t count)
+static int write_if_hash(struct fixture *fixture, uint64_t offset, const char *value, const char *blocks, size_t count)
 {
     struct kv_request request = on_key(KV_OP_WRITE, "f");
-    request.options = KV_OPT_CRC;
+    request.options = KV_OPT_HASH;
     request.offset = offset;
     request.value = bytes_of(value);
     for (size_t i = 0; i < count; i++)
-        request.crc = range_crc_add(request.crc, range_crc_of_block(blocks + i * CRC_BLOCK_BYTES));
+        request.hash = range_hash_add(request.hash, range_hash_of_block(blocks + i * HASH_BLOCK_BYTES));
     return run(fixture, &request);
 }
 
-static void write_with_a_crc_needs_every_block_that_it_overlaps_unchanged(void **state)
+static void write_with_a_hash_needs_every_block_that_it_overlaps_unchanged(void **state)
 {
-    enum { END = CHUNK_BYTES + CRC_BLOCK_BYTES };
+    enum { END = CHUNK_BYTES + HASH_BLOCK_BYTES };
     static char file[END];
-    const char *blocks = file + CHUNK_BYTES - CRC_BLOCK_BYTES;
-    assert_int_equal(crc64_ecma_refl(0, (const unsigned char *)"123456789", 9), 0x995dc9bbdf1939fa); /* CRC-64/XZ */
+    const char *blocks = file + CHUNK_BYTES - HASH_BLOCK_BYTES;
     set(*state, "f", "", 0);
     write_at(*state, "f", CHUNK_BYTES + 9, bytes_of("end"));
-    assert_int_equal(write_if_crc(*state, CHUNK_BYTES - 1, "ab", blocks, 2), KV_CONFLICT);
+    assert_int_equal(write_if_hash(*state, CHUNK_BYTES - 1, "ab", blocks, 2), KV_CONFLICT);
 
     memcpy(file + CHUNK_BYTES + 9, "end", 3);
-    assert_int_equal(write_if_crc(*state, CHUNK_BYTES + 11, "ab", blocks + CRC_BLOCK_BYTES, 1), KV_CONFLICT);
-    assert_int_equal(write_if_crc(*state, CHUNK_BYTES - 1, "ab", blocks, 2), 0);
-    assert_int_equal(write_if_crc(*state, CHUNK_BYTES - 1, "ab", blocks, 2), KV_CONFLICT);
+    assert_int_equal(write_if_hash(*state, CHUNK_BYTES + 11, "ab", blocks + HASH_BLOCK_BYTES, 1), KV_CONFLICT);
+    assert_int_equal(write_if_hash(*state, CHUNK_BYTES - 1, "ab", blocks, 2), 0);
+    assert_int_equal(write_if_hash(*state, CHUNK_BYTES - 1, "ab", blocks, 2), KV_CONFLICT);
 }
 
 static int write_if_old(struct fixture *fixture, uint64_t offset, const char *value, const char *old)
@@ -781,7 +780,7 @@ int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
-        TEST(write_with_a_crc_needs_every_block_that_it_overlaps_unchanged),
+        TEST(write_with_a_hash_needs_every_block_that_it_overlaps_unchanged),
         TEST(write_with_old_bytes_stores_only_its_changes_or_nothing),
         TEST(set_creates_parent_directories_that_inherit_the_owner),
         TEST(invalid_keys_are_rejected_with_a_reason),
