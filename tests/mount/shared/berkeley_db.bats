@@ -69,6 +69,7 @@ check() {
 }
 
 @test "the environment of a dead host needs recovery" {
+    is_long
     mount_both
     check dead_host "$KEEPER"
     grep -q 'a host has failed while it used the Berkeley DB environment' "$B.log"
@@ -78,6 +79,11 @@ check() {
     is_long
     mount_both
     check restart "$KEEPER"
+}
+
+@test "an open that has waited gets the region that has replaced the old one" {
+    mount_both
+    check replaced
 }
 
 @test "hosts share a marked file that is no region any more" {

@@ -235,6 +235,19 @@ def restart(keeper):
     expect_keys(a, "abc")
 
 
+def replaced():
+    a, b = make_directory("d")
+    first = Program(a).do("add", "a")
+    code = "import sys; print(open(sys.argv[1], 'r+b').read(3))"
+    with open(f"{b}/__db.001", "rb"), subprocess.Popen([sys.executable, "-c", code, f"{b}/__db.001"], stdout=-1) as job:
+        wait_until(lambda: "waits" in subprocess.check_output(["kv", "locks"], text=True))
+        with open(f"{a}/new", "wb") as file:
+            file.write(b"new")
+        os.rename(f"{a}/new", f"{a}/__db.001")
+        first.process.kill()
+        assert job.stdout.read() == b"b'new'\n"
+
+
 def overwritten():
     a, b = make_directory("d")
     Program(a).do("close")

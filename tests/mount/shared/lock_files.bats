@@ -17,7 +17,10 @@ check() { timeout 60 /usr/bin/python3 "$BATS_TEST_DIRNAME/lock_files.py" "$1" "$
 
 @test "every end of an exclusive lock writes back the mappings of other files" { check endings; }
 
-@test "two hosts count under a lock file, through mappings and pwrite" { check counter; }
+@test "two hosts count under a lock file, through mappings and pwrite" {
+    is_long
+    check counter
+}
 
 @test "an unlock keeps the pages of other files, except those of many small ones" { check kept_pages; }
 
