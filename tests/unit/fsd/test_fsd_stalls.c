@@ -290,7 +290,10 @@ static void truncation_overtakes_a_read_only_if_it_exposes_no_null_bytes(void **
 static void drop_ends_behind_a_truncation_unless_a_read_or_write_may_have_the_page(void **state)
 {
     (void)state;
+    struct recalls *recalls = fs.recalls;
+    fs.recalls = nullptr; /* the open would ask the store for the mark of Berkeley DB */
     const struct file file = open_file(OTHER_ID, O_RDWR);
+    fs.recalls = recalls;
     resize(file, 8);
     read_file(file);
     start_drop(NULL);
