@@ -102,8 +102,8 @@ static unsigned compare_attr(struct inode_state *state, const struct inode_event
     /* An inherited state has no version. It has the earlier daemon's mtime, unless no other client could write. */
     bool is_inherited = !state->version;
     bool keeps_inherited = is_inherited && (!state->mtime_hash || state->mtime_hash == mtime_hash);
-    if (may_be_foreign && !keeps_data && !keeps_inherited && state->contents != PART_ABSENT)
-        state->lacks_writes = true;
+    bool has_foreign_write = may_be_foreign && !keeps_data && !keeps_inherited;
+    state->lacks_writes |= has_foreign_write && state->contents != PART_ABSENT;
 
     if (perm_hash != state->perm_hash)
         state->perms = PART_STALE;
@@ -120,7 +120,8 @@ static unsigned compare_attr(struct inode_state *state, const struct inode_event
     state->is_leased = event->is_leased || (state->is_leased && !S_ISDIR(attr->mode));
     state->has_valid_version = state->is_leased;
     bool has_old_contents = (may_be_foreign && !keeps_data) || state->contents == PART_DROPPING;
-    return INODE_NEW_ATTR | (has_old_contents ? mark_contents_stale(state) : 0);
+    return INODE_NEW_ATTR | (has_foreign_write ? INODE_FOREIGN_WRITE : 0) |
+           (has_old_contents ? mark_contents_stale(state) : 0);
 }
 
 static void assume_attr(struct inode_state *state, const struct kv_attr *attr)

@@ -48,15 +48,16 @@ enum {
     INODE_PERMS = 1 << 0,
     INODE_SIZE = 1 << 1,
     INODE_CONTENTS = 1 << 2,
-    INODE_REPLY = 1 << 3,         /* an unchecked reply that the kernel may still apply */
-    INODE_DIRTY = 1 << 4,         /* pages that a mapping may have modified; only the barrier uses this part */
-    INODE_ZEROING = 1 << 5,       /* likewise, the end of a page that a worker may still zero */
-    INODE_NEW_CONTENTS = 1 << 6,  /* the kernel gets pages */
-    INODE_NEW_ATTR = 1 << 7,      /* the event's attributes are now the newest */
-    INODE_INVALIDATE = 1 << 8,    /* the caller must invalidate the kernel's attributes before it replies */
-    INODE_DROP_RANGE = 1 << 9,    /* the caller must have the notifier drop the range of the event */
-    INODE_DROP_LISTING = 1 << 10, /* the caller must drop the directory's pages before it replies */
-    INODE_LATER_PAGES = 1 << 11,  /* for the barrier: the pages from attr_wait.drop_start on */
+    INODE_REPLY = 1 << 3,          /* an unchecked reply that the kernel may still apply */
+    INODE_DIRTY = 1 << 4,          /* pages that a mapping may have modified; only the barrier uses this part */
+    INODE_ZEROING = 1 << 5,        /* likewise, the end of a page that a worker may still zero */
+    INODE_NEW_CONTENTS = 1 << 6,   /* the kernel gets pages */
+    INODE_NEW_ATTR = 1 << 7,       /* the event's attributes are now the newest */
+    INODE_INVALIDATE = 1 << 8,     /* the caller must invalidate the kernel's attributes before it replies */
+    INODE_DROP_RANGE = 1 << 9,     /* the caller must have the notifier drop the range of the event */
+    INODE_DROP_LISTING = 1 << 10,  /* the caller must drop the directory's pages before it replies */
+    INODE_LATER_PAGES = 1 << 11,   /* for the barrier: the pages from attr_wait.drop_start on */
+    INODE_FOREIGN_WRITE = 1 << 12, /* another client may have changed the data */
 };
 
 enum __attribute__((packed)) inode_part_state { PART_ABSENT, PART_CURRENT, PART_DROPPING, PART_STALE };

@@ -27,6 +27,7 @@ struct twin_group {
 struct twin_file {
     uint64_t id; /* must be first */
     void *groups;
+    bool has_foreign_writes;
 };
 
 static const char ZEROS[BLOCK_BYTES];
@@ -67,8 +68,11 @@ static struct twin_group *find_group(const struct twin_file *file, uint64_t offs
 static struct twin_group *find_or_add_group(struct twins *twins, struct twin_file *file, uint64_t offset)
 {
     struct twin_group *group = find_group(file, offset);
-    if (!group && (group = add(&file->groups, offset - offset % GROUP_BYTES, sizeof *group)))
-        twins->group_count++;
+    if (group || twins->group_count >= twins->group_count_max)
+        return group;
+
+    group = add(&file->groups, offset - offset % GROUP_BYTES, sizeof *group);
+    twins->group_count += group != nullptr;
     return group;
 }
 
@@ -121,7 +125,9 @@ static void free_file(struct twins *twins, struct twin_file *file)
 
 void twins_init(struct twins *twins)
 {
-    *twins = (struct twins){.copy_bytes_max = TWINS_BYTES_MAX, .zero_hash = range_hash_of_block(ZEROS)};
+    *twins = (struct twins){.copy_bytes_max = TWINS_BYTES_MAX,
+                            .group_count_max = TWINS_GROUPS_MAX,
+                            .zero_hash = range_hash_of_block(ZEROS)};
     TAILQ_INIT(&twins->copied);
 }
 
@@ -145,7 +151,7 @@ void twins_remove_file(struct twins *twins, uint64_t id)
     struct twin_file *file = find(&twins->files, id);
     if (!file)
         return;
-    if (file->groups)
+    if (file->groups || file->has_foreign_writes)
         records_append(twins->journal, RECORD_PAGE_HASHES, ino_of_id(id), 0);
     free_file(twins, file);
 }
@@ -257,6 +263,21 @@ void twins_record(struct twins *twins, uint64_t id, uint64_t offset, size_t size
     }
 }
 
+static void save_foreign_writes(const struct twins *twins, uint64_t id)
+{
+    const struct journal_record record = {RECORD_PAGE_HASHES, .flags = RECORD_HAS_FOREIGN_WRITES, .ino = ino_of_id(id)};
+    journal_append(twins->journal, record, (struct bytes){0});
+}
+
+void twins_record_foreign_write(struct twins *twins, uint64_t id)
+{
+    struct twin_file *file = find(&twins->files, id);
+    if (!file || file->has_foreign_writes)
+        return;
+    file->has_foreign_writes = true;
+    save_foreign_writes(twins, id);
+}
+
 void twins_record_hole(struct twins *twins, uint64_t id, uint64_t start, uint64_t end)
 {
     uint64_t page_bytes = (uint64_t)getpagesize();
@@ -275,6 +296,24 @@ void twins_record_end(struct twins *twins, uint64_t id, uint64_t file_bytes)
 static struct bytes block_of(struct bytes data, size_t start)
 {
     return start < data.len ? bytes_make(data.data + start, MIN(BLOCK_BYTES, data.len - start)) : bytes_of("");
+}
+
+void twins_record_write_back(struct twins *twins, const struct dirty_pages *pages)
+{
+    twins_record(twins, pages->id, pages->offset, pages->data.len, &pages->data, 1);
+
+    /* If the file ends within a block that had no copy, that block is unknown now. The rest of its page is almost
+     * always null bytes. A wrong guess is harmless in a hash, but would hide stores in a twin. */
+    size_t start = pages->data.len - pages->data.len % BLOCK_BYTES;
+    struct twin_group *group = find_group(find(&twins->files, pages->id), pages->offset + start);
+    if (start == pages->data.len || !group || hash_of(group, pages->offset + start))
+        return;
+
+    char block[BLOCK_BYTES] = {0};
+    memcpy(block, pages->data.data + start, pages->data.len - start);
+    uint64_t hash = range_hash_of_block(block);
+    group->hashes[index_of(pages->offset + start)] = hash == twins->zero_hash ? 0 : hash;
+    save_group(twins, pages->id, group);
 }
 
 /* Returns the changed part of the block that starts at `start` of the write-back. Without a twin, that is all of it. */
@@ -352,8 +391,10 @@ bool twins_merge(const struct twins *twins, const struct dirty_pages *pages, con
                  char *merged)
 {
     const struct twin_file *file = find(&twins->files, pages->id);
+    struct stored_pages known = *stored;
+    known.has_only_own_writes &= !file || !file->has_foreign_writes;
     for (size_t start = 0; start < pages->data.len; start += BLOCK_BYTES)
-        if (!merge_block(twins, find_group(file, pages->offset + start), pages, stored, start, merged + start))
+        if (!merge_block(twins, find_group(file, pages->offset + start), pages, &known, start, merged + start))
             return false;
     return true;
 }
@@ -383,9 +424,14 @@ static void visit_group(const void *node, VISIT order, void *user)
 static void visit_file(const void *node, VISIT order, void *user)
 {
     const struct twin_file *file = *(struct twin_file *const *)node;
-    ((struct saved_file *)user)->id = file->id;
-    if (order == postorder || order == leaf)
-        twalk_r(file->groups, visit_group, user);
+    struct saved_file *saved = user;
+    if (order != postorder && order != leaf)
+        return;
+
+    saved->id = file->id;
+    twalk_r(file->groups, visit_group, saved);
+    if (file->has_foreign_writes)
+        save_foreign_writes(saved->twins, file->id);
 }
 
 void twins_save(const struct twins *twins)
@@ -424,6 +470,12 @@ static void restore_hashes(struct twin_group *group, const struct record_page_ha
 void twins_restore(struct twins *twins, const struct journal_record *record)
 {
     uint64_t id = id_of_ino(record->ino);
+    if (record->flags & RECORD_HAS_FOREIGN_WRITES) {
+        twins_add_file(twins, id);
+        twins_record_foreign_write(twins, id);
+        return;
+    }
+
     if (!record->payload_bytes) {
         twins_remove_file(twins, id);
         return;

@@ -9,11 +9,12 @@
  *   the twin         usually; null bytes need no copy             is merged, unless the same byte has changed
  *   only its hash    beyond TWINS_BYTES_MAX, or after a crash     fails
  *   nothing          the page was cached before the file was      fails if another client has changed any part
- *                    added, or partly overwritten without a copy  of the file
+ *                    added, partly overwritten without a copy,    of the file
+ *                    or is beyond TWINS_GROUPS_MAX
  *
  * A twin that differs from the kernel's page would hide a store of the twin's value. So once a file has been added,
  * everything that puts data into its pages must be recorded. The kernel does not report that it has dropped a page, and
- * need not: the next READ replaces the twin. A hash and its links take 0.3 % of the data.
+ * need not: the next READ replaces the twin.
  */
 #ifndef KV_FSD_CACHE_TWINS_H
 #define KV_FSD_CACHE_TWINS_H
@@ -23,14 +24,18 @@
 #include <stdint.h>
 #include <sys/queue.h>
 
-enum { TWINS_BYTES_MAX = 64 << 20, TWINS_SECTOR_BYTES = 512 };
+enum {
+    TWINS_BYTES_MAX = 64 << 20,
+    TWINS_GROUPS_MAX = 1 << 20, /* a group has the hashes of 64 KiB, and takes about 200 bytes */
+    TWINS_SECTOR_BYTES = 512
+};
 
 struct journal;
 struct journal_record;
 
 struct twins {
     size_t copy_bytes, copy_bytes_max;
-    size_t group_count;      /* a group has the hashes of 64 KiB */
+    size_t group_count, group_count_max;
     struct journal *journal; /* borrowed; may be NULL */
     /* The fields below are private. */
     void *files;                     /* tsearch(3) tree */
@@ -51,6 +56,9 @@ bool twins_has_file(const struct twins *twins, uint64_t id);
  * will get the same. Does nothing unless the file has been added. */
 void twins_record(struct twins *twins, uint64_t id, uint64_t offset, size_t size, const struct bytes *pieces,
                   size_t count);
+/* Call this when the mount learns that another client may have written the file. Before Linux 6.16, a drop of the pages
+ * does not wait for their write-backs, so the fact is kept until the file is removed. */
+void twins_record_foreign_write(struct twins *twins, uint64_t id);
 /* Call this if the kernel will zero a range. It drops the whole pages in it, so only the two ends are recorded. */
 void twins_record_hole(struct twins *twins, uint64_t id, uint64_t start, uint64_t end);
 /* Likewise for a truncation, which zeroes the rest of the last page. */
@@ -61,6 +69,9 @@ struct dirty_pages {
     uint64_t id, offset;
     struct bytes data;
 };
+
+/* Records that the store has the changes of a write-back. */
+void twins_record_write_back(struct twins *twins, const struct dirty_pages *pages);
 
 /* The part of a write-back from the first sector that may have changed to the last. */
 struct changed_span {

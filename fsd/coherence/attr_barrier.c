@@ -129,6 +129,8 @@ void attr_barrier_record(struct attr_barrier *barrier, uint64_t id, const struct
         (void)buf_append(&barrier->dropping, &id, sizeof id); /* otherwise a worker drops the contents again */
     if (results & (INODE_NEW_CONTENTS | INODE_CONTENTS))
         open_files_list_paged(&barrier->fs->open_files, id);
+    if (results & INODE_FOREIGN_WRITE)
+        twins_record_foreign_write(&barrier->fs->twins, id);
     if (results & INODE_INVALIDATE)
         kernel_notify_attrs(barrier->fs->conn, ino_of_id(id));
     if (results & INODE_DROP_LISTING) /* cannot block, because the program has locked the directory against readers */

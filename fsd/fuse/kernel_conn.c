@@ -58,6 +58,15 @@ void kernel_conn_interrupt(struct kernel_conn *conn, uint64_t unique)
         req->on_interrupt(req->user);
 }
 
+bool kernel_conn_has_page_io(const struct kernel_conn *conn, uint64_t ino, bool or_read)
+{
+    const struct kernel_request *req;
+    LIST_FOREACH(req, &conn->pending, link)
+        if (req->ino == ino && (req->opcode == FUSE_WRITE ? !req->fh : or_read && req->opcode == FUSE_READ))
+            return true;
+    return false;
+}
+
 struct kernel_request *kernel_request_new(const struct kernel_request *fields)
 {
     struct kernel_request *req = malloc(sizeof *req);

@@ -2,6 +2,7 @@
 
 #include "fsd/locks/lock_release.h"
 #include "fsd/locks/wal_files.h"
+#include "fsd/ops/mapped_write.h"
 #include "fsd/ops/wal_locks.h"
 #include "fsd/request/call.h"
 #include "kvcore/base/container_of.h"
@@ -59,7 +60,7 @@ static struct open_inode *skip_idle(struct fs *fs, struct open_inode *inode)
 {
     while (inode) {
         const struct inode_state *state = attr_barrier_state(fs->barrier, inode->id);
-        if (state->contents != PART_ABSENT && (inode->may_be_dirty || may_be_stale(state)) &&
+        if (mapped_write_has_pages(fs, inode->id) && (inode->may_be_dirty || may_be_stale(state)) &&
             !is_sqlite_file(fs, inode))
             return inode;
 

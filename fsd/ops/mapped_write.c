@@ -54,6 +54,13 @@ bool mapped_write_begin_read(struct kernel_request *req, uint64_t id, const stru
     return true;
 }
 
+/* Before Linux 6.16, a drop does not wait for the write-backs that have begun. */
+bool mapped_write_has_pages(struct fs *fs, uint64_t id)
+{
+    return attr_barrier_state(fs->barrier, id)->contents != PART_ABSENT ||
+           kernel_conn_has_page_io(fs->conn, ino_of_id(id), false);
+}
+
 /* --- the end of a write-back --- */
 
 static struct dirty_pages pages_of(const struct fs_call *call)
@@ -86,8 +93,8 @@ static const struct kv_request *fail(struct fs_call *call, int error)
 /* The kernel sends the next write-back of a page only after this reply, so the twins cannot be recorded too late. */
 static const struct kv_request *succeed(struct fs_call *call)
 {
-    const struct bytes data = pages_of(call).data;
-    twins_record(&call->fs->twins, call->id, call->offset, data.len, &data, 1);
+    const struct dirty_pages pages = pages_of(call);
+    twins_record_write_back(&call->fs->twins, &pages);
     kernel_reply_write(call->req, call->size);
     return nullptr;
 }

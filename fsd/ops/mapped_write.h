@@ -22,6 +22,9 @@
 /* Handles a WRITE that the kernel has marked as a write-back, and replies to it now or later. */
 void mapped_write_start(struct kernel_request *req, const struct dirty_pages *pages);
 
+/* Returns whether the kernel has pages of the file, or the store still lacks the write-back of some that are gone. */
+bool mapped_write_has_pages(struct fs *fs, uint64_t id);
+
 /* Call these for each new handle, and after the release of one. The first may clear file->keep_cache. */
 void mapped_write_on_open(struct fs *fs, uint64_t id, struct kernel_file *file);
 void mapped_write_on_release(struct fs *fs, uint64_t id);

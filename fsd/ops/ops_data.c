@@ -351,6 +351,7 @@ static void run_at(struct kernel_request *req, fs_finish *finish, uint64_t id, o
         return;
     call->offset = (uint64_t)offset;
     drop_unseen_setid(req, request, id);
+    call->saved_request = *request;
     fs_submit(call, request);
 }
 
@@ -359,6 +360,10 @@ static const struct kv_request *finish_fallocate(struct fs_call *call, const str
     fs_record_write(call, reply, call->offset);
     if (reply->error)
         return finish_none(call, reply);
+
+    const struct kv_request *request = &call->saved_request;
+    if (request->options & (KV_OPT_HOLE | KV_OPT_ZERO))
+        twins_record_hole(&call->fs->twins, call->id, request->offset, request->offset + request->length);
     fs_reply_write(call->req, call->id, 0, 0);
     return NULL;
 }
@@ -389,8 +394,6 @@ void op_fallocate(struct kernel_request *req, uint64_t ino, int mode, off_t offs
         kernel_reply_error(req, EOPNOTSUPP);
         return;
     }
-    if (request.options & (KV_OPT_HOLE | KV_OPT_ZERO))
-        twins_record_hole(&fs_of(req)->twins, id_of_ino(ino), request.offset, request.offset + request.length);
     run_at(req, finish_fallocate, id_of_ino(ino), mode & FALLOC_FL_KEEP_SIZE ? 0 : offset + length, &request);
 }
 

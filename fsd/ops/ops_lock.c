@@ -11,6 +11,7 @@
 #include "fsd/locks/wal_files.h"
 #include "fsd/ops/lock_mappings.h"
 #include "fsd/ops/mapped_files.h"
+#include "fsd/ops/mapped_write.h"
 #include "fsd/ops/wal_locks.h"
 #include "fsd/request/call.h"
 #include "fsd/request/inode_refresh.h"
@@ -392,8 +393,7 @@ static bool may_leave_dirty_pages(struct fs *fs, const struct kv_request *reques
     reader.options |= KV_OPT_SHARED;
     reader.owner = ~request->owner;
     return (request->op == KV_OP_UNLOCK || request->options & KV_OPT_SHARED) && inode && inode->may_be_dirty &&
-           attr_barrier_state(fs->barrier, inode->id)->contents != PART_ABSENT &&
-           held_locks_conflicts(&fs->lock_release->held, &reader);
+           mapped_write_has_pages(fs, inode->id) && held_locks_conflicts(&fs->lock_release->held, &reader);
 }
 
 /* Returns the file whose modified pages the request must wait for, or 0. */

@@ -249,18 +249,10 @@ static bool send_action(struct fs *fs, uint64_t id, enum pages_action action, fs
     return true;
 }
 
-/* Returns whether the file has a write-back without a reply, or with `or_read` any READ. */
-static bool has_request(const struct owned_pages *file, bool or_read)
+static bool has_write_back(const struct owned_pages *file)
 {
-    const struct kernel_request *req;
-    LIST_FOREACH(req, &file->owner->fs->conn->pending, link)
-        if (req->ino == ino_of_id(file->id) &&
-            (req->opcode == FUSE_WRITE ? !req->fh : or_read && req->opcode == FUSE_READ))
-            return true;
-    return false;
+    return kernel_conn_has_page_io(file->owner->fs->conn, ino_of_id(file->id), false);
 }
-
-static bool has_write_back(const struct owned_pages *file) { return has_request(file, false); }
 
 static void on_dropped(void *user)
 {
@@ -374,7 +366,7 @@ static void step_holding(struct owned_pages *file)
         return;
 
     /* An unlock may have dropped the pages already. A write-back shows that the program has run, and ended a step. */
-    if (!has_pages(file) && !has_request(file, true))
+    if (!has_pages(file) && !kernel_conn_has_page_io(file->owner->fs->conn, ino_of_id(file->id), true))
         end_handover(file, PAGES_HAND_OVER);
     else if (file->is_written || now_ms(file) - file->since_ms >= file->tenure_ms)
         start_handover(file);

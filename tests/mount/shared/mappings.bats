@@ -65,6 +65,7 @@ check_write_backs() {
     check truncated_by_another_host
     check pages_of_a_reader true "$SET_BYTE"
     check zeroed_by_the_kernel
+    check not_zeroed_after_a_failure
     check own_descriptor
 }
 
@@ -97,6 +98,7 @@ check_write_backs() {
     check truncated_by_another_host
     check pages_of_a_reader true "$SET_BYTE"
     check zeroed_by_the_kernel
+    check not_zeroed_after_a_failure
     check own_descriptor
 }
 

@@ -17,7 +17,7 @@ PAGE = mmap.PAGESIZE
 MIB = 1 << 20
 TWINS_BYTES = 64 * MIB
 LOUD = (errno.EIO, signal.SIGBUS)
-PUNCH_HOLE = 3
+PUNCH_HOLE, ZERO_RANGE = 3, 16
 
 
 class Program:
@@ -57,6 +57,10 @@ class Program:
     def run(self, statement):
         result = self.attempt(statement)
         assert result == 0, f"{statement}: {result}"
+
+
+def fallocate(fd, mode, offset, length):
+    return ctypes.CDLL(None).fallocate(fd, mode, ctypes.c_long(offset), ctypes.c_long(length))
 
 
 def shell(number=0):
@@ -172,11 +176,19 @@ def zeroed_by_the_kernel():
     """A store of the byte that was there before a hole or a truncation is a change."""
     create(2 * PAGE)
     program = Program(A)
-    program.run("memory[0]; assert ctypes.CDLL(None).fallocate(fd, PUNCH_HOLE, ctypes.c_long(1), ctypes.c_long(3)) == 0")
+    program.run("memory[0]; assert fallocate(fd, PUNCH_HOLE, 1, 3) == 0")
     program.run("memory[2] = ord('.'); memory.flush()")
     expect(b".\0.\0.")
     program.run("os.ftruncate(fd, 5); os.ftruncate(fd, PAGE); memory[6] = ord('.'); memory.flush(0, PAGE)")
     expect(b".\0.\0.\0.\0")
+
+
+def not_zeroed_after_a_failure():
+    create(PAGE)
+    program = Program(A)
+    program.run("memory[0]; assert fallocate(fd, ZERO_RANGE, 1, 1 << 50) == -1")
+    program.run("memory[1:] = bytes(PAGE - 1); memory.flush()")
+    expect(b"." + bytes(PAGE - 1))
 
 
 def own_descriptor():

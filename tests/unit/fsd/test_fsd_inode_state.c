@@ -55,6 +55,15 @@ static void only_the_changed_parts_are_stale(void **state)
     assert_stale(0);
 }
 
+static void a_foreign_write_is_reported_also_without_pages(void **)
+{
+    start(S_IFREG);
+    attr.version++;
+    assert_false(STEP(INODE_FETCHED, .attr = &attr, .is_leased = true) & INODE_FOREIGN_WRITE);
+    change_elsewhere(10);
+    assert_true(STEP(INODE_FETCHED, .attr = &attr, .is_leased = true) & INODE_FOREIGN_WRITE);
+}
+
 static void pages_survive_a_lost_lease_only_with_the_same_version(void **state)
 {
     (void)state;
@@ -326,6 +335,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(only_the_changed_parts_are_stale),
+        cmocka_unit_test(a_foreign_write_is_reported_also_without_pages),
         cmocka_unit_test(pages_survive_a_lost_lease_only_with_the_same_version),
         cmocka_unit_test(notifier_covers_only_the_pages_from_before_its_drop),
         cmocka_unit_test(own_changes_under_a_lease_need_no_repair),

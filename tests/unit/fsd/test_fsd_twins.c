@@ -162,6 +162,36 @@ static void an_unknown_block_is_written_only_if_no_other_client_has_changed_the_
     assert_memory_equal(merged, page, BYTES);
 }
 
+static void a_foreign_write_counts_even_after_a_drop_of_the_pages(void **)
+{
+    page[10] = 'A';
+    stored[10] = 'B';
+    store.has_only_own_writes = true;
+    twins_record_foreign_write(&twins, ID);
+    assert_false(merge());
+}
+
+static void a_last_block_without_a_copy_stays_known_after_its_write_back(void **)
+{
+    exceed_the_bound();
+    pages.data.len = store.data.len = 100;
+    page[10] = stored[10] = 'A';
+    twins_record_write_back(&twins, &pages);
+    page[11] = 'A';
+    assert_true(merge());
+    stored[12] = 'B';
+    assert_false(merge());
+}
+
+static void blocks_beyond_the_limit_of_hashes_are_unknown(void **)
+{
+    twins.group_count_max = 1;
+    record(GROUP, page, BYTES);
+    assert_int_equal(twins.group_count, 1);
+    pages.offset = GROUP;
+    assert_false(merge());
+}
+
 static void a_repeat_accepts_its_first_attempt_but_not_a_later_write(void **)
 {
     exceed_the_bound();
@@ -228,6 +258,9 @@ int main(void)
         TEST(null_bytes_are_merged_beyond_the_bound),
         TEST(an_append_to_the_last_block_is_no_conflict_beyond_the_bound),
         TEST(an_unknown_block_is_written_only_if_no_other_client_has_changed_the_file),
+        TEST(a_foreign_write_counts_even_after_a_drop_of_the_pages),
+        TEST(a_last_block_without_a_copy_stays_known_after_its_write_back),
+        TEST(blocks_beyond_the_limit_of_hashes_are_unknown),
         TEST(a_repeat_accepts_its_first_attempt_but_not_a_later_write),
         TEST(a_store_of_the_value_from_before_a_hole_is_a_change),
         TEST(twins_follow_random_records),
