@@ -6,7 +6,7 @@
  * A request does not show whether it is for a POSIX or an OFD lock, and no message about a close names an OFD owner. So
  * each grant is recorded with its handle (open_files.h), and RELEASE ends the locks that no FLUSH has ended.
  *
- * A writer of SQLite's shared index is an exception (wal_files_keeps_locks).
+ * The exclusive locks on SQLite's shared index and its database are an exception (wal_files_keeps_locks).
  *
  * close(2) does not wait for RELEASE, which the kernel delays while the description has readahead in flight. A later
  * lock request on this host can therefore overtake it, and is then retried.

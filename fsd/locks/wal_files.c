@@ -46,6 +46,8 @@ struct lock_search {
     enum { ANY_OWNER, ONLY_OWNER, OTHER_OWNERS } owners;
     uint64_t owner;
     bool only_exclusive;
+    wal_files_is_caller *is_caller; /* if set, only the locks of the caller's process count */
+    void *caller;
     uint64_t database_id;
     unsigned found;
 };
@@ -57,6 +59,8 @@ static bool note_lock(void *user, uint64_t id, const struct lock_spec *lock, boo
     if (lock->kind == LOCK_FLOCK || (lock->shared && search->only_exclusive))
         return true;
     if (search->owners == (lock->owner == search->owner ? OTHER_OWNERS : ONLY_OWNER))
+        return true;
+    if (search->is_caller && !search->is_caller(search->caller, lock->pid))
         return true;
     search->found |= id == search->database_id ? wal_index_database_locks_in(lock->start, lock->last)
                                                : wal_index_locks_in(lock->start, lock->last);
@@ -128,20 +132,52 @@ unsigned wal_files_ended(const struct lock_release *release, const struct open_i
            find_locks(&release->held.locks, index->id, index->wal.database_id, search);
 }
 
-/* A process that copies its own files during a transaction goes on changing the index. On a local disk, that is
- * harmless without another writer. Here, rule 1 would discard its tables, and it would no longer find its own frames.
- * So its locks last until it unlocks them, or closes the descriptor that SQLite uses. */
+/* Returns the shared index that the file was last paired with as its database or its WAL, or NULL. Unlike
+ * wal_files_find_index_of, it also finds one whose users have lost all their locks, and whose name is unknown. */
+static const struct open_inode *find_last_index(const struct lock_release *release, uint64_t id)
+{
+    const struct open_inode *member = release ? open_files_find_inode(release->mount.files, id) : nullptr;
+    if (!member || !member->wal.index_id)
+        return nullptr;
+
+    const struct open_inode *index = wal_files_find_shared(release, member->wal.index_id);
+    return index && (index->wal.database_id == id || index->wal.log_id == id) ? index : nullptr;
+}
+
+/* A process that copies its own files goes on changing the index, during a transaction or with locking_mode=exclusive.
+ * On a local disk, that is harmless without another writer. Here, rule 10 would fail its commit. So its locks last
+ * until it unlocks them, or closes the descriptor that SQLite uses. They cannot last for the child of a fork too,
+ * because most children never use the connection, and would block all writers. */
 bool wal_files_keeps_locks(const struct lock_release *release, const struct kv_request *unlock, uint64_t fh)
 {
     const struct open_inode *index = wal_files_find_shared(release, unlock->inode.id);
+    if (!index)
+        index = find_last_index(release, unlock->inode.id);
     if (!index || !wal_files_ended(release, index, unlock))
         return false;
 
-    const struct lock_owner *owner;
-    LIST_FOREACH(owner, &index->owners, link)
+    const struct lock_owner *owner = open_files_first_owner(release->mount.files, unlock->inode.id);
+    for (; owner; owner = LIST_NEXT(owner, link))
         if (owner->is_record && owner->number == unlock->owner && owner->fh == fh)
             return false;
     return true;
+}
+
+bool wal_files_allows_write(const struct lock_release *release, uint64_t id, wal_files_is_caller *is_caller,
+                            void *caller)
+{
+    const struct open_inode *index = find_last_index(release, id);
+    if (!index)
+        return true;
+
+    /* The database outlasts its index, which an idle child of a fork may keep open long after the last close. */
+    bool is_log = id == index->wal.log_id;
+    if (!is_log && !wal_files_find_index_of(release, id))
+        return true;
+
+    const struct lock_search search = {.only_exclusive = true, .is_caller = is_caller, .caller = caller};
+    unsigned held = find_locks(&release->held.locks, index->id, index->wal.database_id, search);
+    return held & (is_log ? WAL_WRITERS : WAL_CHECKPOINTERS);
 }
 
 /* The table of lost locks shows no modes here. But only a read-only connection ever shares the write lock. */

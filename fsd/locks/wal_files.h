@@ -51,6 +51,12 @@ unsigned wal_files_ended(const struct lock_release *release, const struct open_i
 /* Returns whether the close of a descriptor of the handle `fh` must not make this POSIX unlock. `release` may be NULL.
  */
 bool wal_files_keeps_locks(const struct lock_release *release, const struct kv_request *unlock, uint64_t fh);
+/* Returns whether the caller may be a thread of the process `pid`, which is 0 if it is unknown. */
+typedef bool wal_files_is_caller(void *caller, uint32_t pid);
+/* Rule 10. Returns false if the file is the database or the WAL of a shared index, and the caller's process lacks the
+ * lock under which SQLite writes it. `release` may be NULL. */
+bool wal_files_allows_write(const struct lock_release *release, uint64_t id, wal_files_is_caller *is_caller,
+                            void *caller);
 /* Returns whether the owner of a request has lost the lock of a writer in its range. */
 bool wal_files_has_lost_writer(const struct lock_release *release, const struct open_inode *index,
                                const struct kv_request *request);

@@ -7,6 +7,7 @@
 #include "fsd/ops/caller.h"
 #include "fsd/ops/mapped_write.h"
 #include "fsd/ops/paged_write.h"
+#include "fsd/ops/wal_pages.h"
 #include "fsd/request/call.h"
 #include "fsd/state/control_inodes.h"
 #include "fsd/writeback/writeback.h"
@@ -316,6 +317,8 @@ void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t
         mapped_write_start(req, &(struct dirty_pages){id_of_ino(ino), (uint64_t)offset, bytes_make(data, size)});
         return;
     }
+    if (wal_pages_reject_write(req, id_of_ino(ino), file->flags))
+        return;
     if (!is_direct_handle(req) || !may_have_capability(req)) {
         write_data(req, ino, data, size, offset, file);
         return;

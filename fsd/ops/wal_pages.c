@@ -7,14 +7,19 @@
  */
 #include "fsd/ops/wal_pages.h"
 
+#include "fsd/cache/logged_path.h"
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/locks/wal_files.h"
 #include "fsd/request/call.h"
 #include "fsd/request/inode_refresh.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
+#include "kvcore/base/log.h"
 
+#include <fcntl.h>
 #include <stdlib.h>
+#include <sys/syscall.h>
+#include <unistd.h>
 
 struct first_page {
     struct attr_wait wait;
@@ -36,6 +41,45 @@ size_t wal_pages_capture(struct fs *fs, uint64_t id, uint64_t offset, struct byt
     /* The mount's requests pass the turn, so the rest of the page may be older than another host's commit. */
     CHECK(!wal_index_is_whole_page((struct wal_write){offset + skipped, {.len = data.len - skipped}}));
     return skipped;
+}
+
+/* A WRITE names its thread, but no lock owner. */
+static bool is_caller(void *caller, uint32_t pid)
+{
+    struct kernel_request *req = caller;
+    pid_t thread = req->caller.pid;
+    if (thread == (pid_t)pid)
+        return true;
+
+    /* In another PID namespace, any holder on this mount may be the caller. */
+    if (!thread || !pid || fs_of(req)->barrier->doubts_thread_ids)
+        return true;
+
+    /* Signal 0 only tests whether the process has that thread. It needs no permission for that, and no /proc. */
+    return syscall(SYS_tgkill, (pid_t)pid, thread, 0) == 0 || errno != ESRCH;
+}
+
+bool wal_pages_reject_write(struct kernel_request *req, uint64_t id, int open_flags)
+{
+    struct fs *fs = fs_of(req);
+
+    /* SQLite opens its files for reading too. A program that restores a copy, as cp does, has already truncated the
+     * file, so an error would leave it empty. */
+    if ((open_flags & O_ACCMODE) != O_RDWR)
+        return false;
+    if (wal_files_allows_write(fs->lock_release, id, is_caller, req))
+        return false;
+
+    struct lock_turns *turns = &fs->lock_release->turns;
+    if (clock_now_ms() >= turns->next_log_ms) {
+        struct logged_path path;
+        turns->next_log_ms = clock_now_ms() + LOCK_TURNS_LOG_MS;
+        log_error("process %d cannot write %s: SQLite is using the file, and the process lacks its lock, as after a "
+                  "fork; open the database again in that process",
+                  (int)req->caller.pid, logged_path_find(&fs->dentries, id, &path));
+    }
+    kernel_reply_error(req, EIO);
+    return true;
 }
 
 bool wal_pages_must_fetch(struct fs *fs, uint64_t id)

@@ -1,4 +1,5 @@
-/* Applies the rules of kvcore/locks/wal_index.h to the pages that the kernel reads from a shared index, or writes back.
+/* Applies the rules of kvcore/locks/wal_index.h to the pages that the kernel reads from a shared index, or writes back,
+ * and to the writes of its database and its WAL.
  */
 #ifndef KV_FSD_OPS_WAL_PAGES_H
 #define KV_FSD_OPS_WAL_PAGES_H
@@ -7,6 +8,9 @@
 
 /* Returns how many leading bytes of a write-back must not be sent. */
 size_t wal_pages_capture(struct fs *fs, uint64_t id, uint64_t offset, struct bytes data);
+
+/* Rule 10. Fails a write(2) to a database or a WAL whose process lacks the lock for it, and returns whether it has. */
+bool wal_pages_reject_write(struct kernel_request *req, uint64_t id, int open_flags);
 
 /* Returns whether a page of the file must come from the store, because it is read without a getattr or its own lock. */
 bool wal_pages_must_fetch(struct fs *fs, uint64_t id);

@@ -39,6 +39,8 @@
  * 8. While a read lock is lost, the database and the WAL cannot be read. A checkpoint may have changed the snapshot.
  * 9. Before a checkpoint gets its lock, the stored head says that it may copy all frames. SQLite's own note of that is
  *    published only at the unlock, and sqlite3_snapshot_open needs it after a checkpoint that never gets there.
+ * 10. A process cannot write the WAL or the database without SQLite's lock for that. The child of a fork may believe
+ *    that it has one. Rule 1 discards its tables, so it would miss its own frames, and commit or copy wrong pages.
  *
  * Under these rules, no write spans the magic. The node rejects one that does if it may undo another host's change.
  *
@@ -68,7 +70,8 @@ enum wal_lock {
     WAL_RESTART = 1 << 9,   /* all four marks at once */
     WAL_DATABASE = 1 << 10, /* the range in the database that every connection locks */
     WAL_READERS = WAL_READER_0 | WAL_MARKS,
-    WAL_WRITERS = WAL_WRITE | WAL_DATABASE,
+    WAL_WRITERS = WAL_WRITE | WAL_DATABASE,          /* SQLite writes the WAL under either */
+    WAL_CHECKPOINTERS = WAL_READER_0 | WAL_DATABASE, /* likewise the database */
 };
 
 /* A write to the index. */

@@ -108,9 +108,34 @@ check() {
     check 10s one_case copy_in_transaction
 }
 
-@test "a commit is visible although its process has forked in the transaction" {
-    is_long
+@test "an exclusive connection keeps its lock if it closes another descriptor of the database" {
+    check 10s one_case copy_in_exclusive_mode
+}
+
+@test "rule 10: the child of a fork cannot commit its parent's transaction" {
     check 10s one_case fork_in_transaction
+}
+
+@test "rule 10: the child of a fork cannot commit under another process's lock" {
+    is_long
+    check 10s one_case fork_in_transaction writes
+}
+
+@test "rule 10: the child of a fork cannot commit while its parent has the lock" {
+    is_long
+    check 10s one_case fork_beside_parent
+}
+
+@test "rule 10: the child of an exclusive connection neither commits nor deletes the WAL" {
+    check 10s one_case fork_in_exclusive_mode
+}
+
+@test "rule 10: any thread of a process writes under its locks" {
+    check 10s one_case other_thread
+}
+
+@test "rule 10: a copy can be written over an open database" {
+    check 10s one_case restored_database
 }
 
 @test "a process without the in-use lock continues after another host's reset" {

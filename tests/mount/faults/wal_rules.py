@@ -391,11 +391,67 @@ def copy_in_transaction(case):
     case.verify(["first", "second"])
 
 
-def fork_in_transaction(case):
-    """The child lacks the write lock too, so its commit is never published."""
-    case.a.do("sql", "begin immediate").fork().do("finish_commit", "second", 2)
-    expect(case.a.call("read"), ["first", "second"])
+def update_without_tables(program):
+    """Changes each row twice, and commits. In between, the kernel drops the tables that locate the spilled frames."""
+    for step in [("sql", "pragma cache_size = 2"), ("sql", "update pages set counter = counter + 2"), ("write_back",),
+                 ("evict_tables",), ("sql", "update pages set counter = counter - 1"),
+                 ("sql", f"insert into commits values ('second', {ROWS})"), ("sql", "commit")]:
+        if isinstance(result := program.call(*step), str):
+            return result
+    return None
+
+
+def copy_in_exclusive_mode(case):
+    """The lock on the database is the only one that guards the index."""
+    case.b.do("close")
+    case.a.do("sql", "pragma locking_mode = exclusive").do("commit", "before").do("unlock_database").do("unlock_index")
+    expect(update_without_tables(case.a.do("sql", "begin immediate")), None)
+    expect(case.a.call("read"), ["first", "before", "second"])
+    case.a.do("close")
+    case.verify(["first", "before", "second"])
+
+
+def fork_in_transaction(case, neighbour="idle"):
+    """Rule 10. The write lock ends with the parent. That of another process on the host does not count."""
+    case.a.do("sql", "begin immediate").fork()
+    other = case.run(case.host).do("sql", "begin immediate" if neighbour == "writes" else "select 1")
+    expect(update_without_tables(case.a), IO_ERROR)
+    other.kill()
+    assert "the process lacks its lock" in case.host.read_log()
+
+    case.a.do("commit", "again")
+    case.verify(["first", "again"])
+
+
+def fork_beside_parent(case):
+    """Rule 10. The parent has the write lock, but may exit at any moment."""
+    case.a.do("sql", "begin immediate").fork(parent_stays=True)
+    expect(update_without_tables(case.a), IO_ERROR)
+    case.a.kill()
+    case.verify(["first"])
+
+
+def fork_in_exclusive_mode(case):
+    """Rule 10. The child's close must not copy frames by its tables either, and then delete the WAL."""
+    case.b.do("close")
+    case.a.do("sql", "pragma locking_mode = exclusive").do("commit", "before").fork()
+    expect(update_without_tables(case.a.do("sql", "begin immediate")), IO_ERROR)
+    expect(case.a.do("close").call("has_wal"), True)
+    case.verify(["first", "before"])
+
+
+def other_thread(case):
+    """Rule 10. A lock belongs to all threads of its process."""
+    case.a.do("in_thread", "commit", "second")
+    expect(case.a.call("in_thread", "checkpoint", "truncate"), True)
     case.verify(["first", "second"])
+
+
+def restored_database(case):
+    """Rule 10 does not apply to a program that writes a copy over an open database."""
+    expect(case.a.call("checkpoint", "truncate"), True)
+    case.run(case.host).do("rewrite_database")
+    case.verify(["first"])
 
 
 def reset_beside_unlocked(case):
@@ -574,7 +630,7 @@ def lost_exclusive_writer(case):
 def killed_exclusive_writer(case):
     """Rule 4. The next connection joins the index before the lock of the killed process on it has ended."""
     case.b.do("close")
-    case.a.do("sql", "pragma locking_mode = exclusive").do("commit", "second").do("unlock_database")
+    case.a.do("sql", "pragma locking_mode = exclusive").do("commit", "second").do("close_database_descriptor")
     expect(case.b.call("read"), ["first", "second"])
 
 

@@ -159,10 +159,11 @@ class Program:
         self.process.stdin.write(b"\n")
         return self
 
-    def fork(self):
-        """Returns once the parent has exited. Its child runs the further steps."""
-        self.child = os.pidfd_open(self.call("fork"))
-        self.process.wait()
+    def fork(self, parent_stays=False):
+        """The child runs the further steps. Unless the parent stays, returns once it has exited."""
+        self.child = os.pidfd_open(self.call("fork", parent_stays))
+        if not parent_stays:
+            self.process.wait()
         return self
 
     def kill(self):
@@ -193,10 +194,13 @@ class Host:
 
     def __exit__(self, kind, error, traceback):
         if error:
-            print(f"the log of {self.name}:", Path(f"{self.point}.log").read_text()[-1500:], sep="\n")
+            print(f"the log of {self.name}:", self.read_log()[-1500:], sep="\n")
             self.die()
         elif self.keeper.poll() is None:
             self.unmount()
+
+    def read_log(self):
+        return Path(f"{self.point}.log").read_text()
 
     def run(self, database):
         program = Program(f"{self.point}/{database}")

@@ -7,6 +7,7 @@ Each input line is a JSON list: a method of Steps and its arguments. Each output
 A commit adds its name to the table `commits`, and increments the counters of the first rows of `pages`. Each of those
 rows fills a page. So the names in a snapshot determine all its counters, and a page from another snapshot is noticed.
 """
+import concurrent.futures
 import ctypes
 import fcntl
 import json
@@ -98,17 +99,24 @@ class Steps:
         """Ends the locks on the index without SQLite's knowledge, as a copy of the directory does."""
         os.close(os.open(f"{self.path}-shm", os.O_RDONLY))
 
-    def fork(self):
+    def fork(self, parent_stays):
         """The child takes over the connections, but inherits no lock."""
         if os.fork():
+            if parent_stays:
+                os.wait()
             os._exit(0)
         return os.getpid()
+
+    def in_thread(self, method, *arguments):
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            return pool.submit(getattr(self, method), *arguments).result()
 
     # --- SQL ---
 
     def sql(self, statement, connection="main"):
         if connection not in self.connections:
-            db = sqlite3.connect(f"file:{self.path}?{self.parameters}", uri=True, timeout=20, isolation_level=None)
+            db = sqlite3.connect(f"file:{self.path}?{self.parameters}", uri=True, timeout=20, isolation_level=None,
+                                 check_same_thread=False)
             self.connections[connection] = db
             db.execute("pragma wal_autocheckpoint = 0")
         return self.connections[connection].execute(statement).fetchall()
@@ -193,8 +201,20 @@ class Steps:
         fcntl.lockf(self.open(""), fcntl.LOCK_UN, 1, PENDING_BYTE)
 
     def unlock_database(self):
-        """Closing any descriptor releases the locks, as the exit of the process does."""
+        """On a local disk, closing any descriptor releases the locks."""
         os.close(os.open(self.path, os.O_RDONLY))
+
+    def close_database_descriptor(self):
+        """Closes SQLite's own descriptor before that of the index, as the exit of the process does."""
+        for fd in os.listdir("/proc/self/fd"):
+            if os.path.realpath(f"/proc/self/fd/{fd}") == os.path.realpath(self.path):
+                os.close(int(fd))
+
+    def rewrite_database(self):
+        with open(self.path, "rb") as original:
+            data = original.read()
+        with open(self.path, "wb") as copy:
+            copy.write(data)
 
     def try_lock(self, suffix, mode, start, length):
         try:
@@ -274,13 +294,16 @@ class Steps:
         start, length = ctypes.c_int64(0), ctypes.c_int64(mmap.PAGESIZE)
         assert libc.sync_file_range(self.open("-shm"), start, length, SYNC_FILE_RANGE_WRITE_AND_WAIT) == 0
 
-    def evict(self, suffix, length=0):
-        """Drops the start of a file, or all of it, from the page cache, as a shortage of memory would."""
+    def evict_tables(self):
+        self.evict("-shm", offset=mmap.PAGESIZE)
+
+    def evict(self, suffix, length=0, offset=0):
+        """Drops a part of a file from the page cache, as a shortage of memory would. A length of 0 means the rest."""
         with open("/proc/self/maps") as mappings:
             ranges = [line.split()[0] for line in mappings if line.endswith(f"{self.path}{suffix}\n")]
         for start, end in ([int(address, 16) for address in text.split("-")] for text in ranges):
             assert libc.madvise(ctypes.c_void_p(start), ctypes.c_size_t(length or end - start), mmap.MADV_DONTNEED) == 0
-        os.posix_fadvise(self.open(suffix), 0, length, os.POSIX_FADV_DONTNEED)
+        os.posix_fadvise(self.open(suffix), offset, length, os.POSIX_FADV_DONTNEED)
 
 
 def main():
