@@ -56,9 +56,11 @@ class Job:
 def compile_objects(context: Context) -> None:
     if (context.inputs / "main.o").exists():
         return
-    sources = {f"data{number}": f"char data{number}[{context.scaled(OBJECT_BYTES)}] = {{1}};" for number in range(OBJECTS)}
+    # Null bytes would favour a mount that sends only what has changed.
+    (context.inputs / "data").write_bytes(random.Random(1).randbytes(context.scaled(OBJECT_BYTES)))
+    sources = {f"data{number}": 'asm(".data; .incbin \\"data\\"");' for number in range(OBJECTS)}
     for name, source in {**sources, "main": "int main(void) { return 0; }"}.items():
-        subprocess.run(["cc", "-xc", "-c", "-o", context.inputs / f"{name}.o", "-"], input=source, text=True, check=True)
+        subprocess.run(["cc", "-xc", "-c", "-o", f"{name}.o", "-"], cwd=context.inputs, input=source, text=True, check=True)
 
 
 def link(linker: str, context: Context) -> None:
