@@ -38,11 +38,13 @@ struct owned_pages {
     uint64_t since_ms;  /* the start of the state, the last retry, or the last sign of progress of a handover */
     uint64_t wanted_ms; /* when the handover in progress began */
     uint64_t tenure_ms;
-    uint64_t claimed_ms; /* the last successful claim, or 0 if the node may have ended it without a demand */
-    uint64_t read_bytes; /* what the kernel has got since the last drop */
-    struct buf parked;   /* struct parked_read */
+    uint64_t claimed_ms;   /* the last successful claim, or 0 if the node may have ended it without a demand */
+    uint64_t confirmed_ms; /* when the node last heard that this mount shares the file */
+    uint64_t read_bytes;   /* what the kernel has got since the last drop */
+    struct buf parked;     /* struct parked_read */
     bool is_wanted;
     bool is_written; /* since the last drop */
+    bool is_shared;  /* other hosts have the pages too */
     bool is_active;
     struct attr_wait flush;
     LIST_ENTRY(owned_pages) link;
@@ -143,6 +145,7 @@ static bool may_be_mapped(const struct fs *fs, uint64_t id)
 static void serve(struct owned_pages *file, struct parked_read read, bool claims)
 {
     file->read_bytes += claims ? 0 : read.size;
+    file->is_shared &= !claims; /* the node will say so again */
     file->owner->serve(read.req, file->id, read.offset, read.size, claims);
 }
 
@@ -173,6 +176,9 @@ void page_owner_admit(struct kernel_request *req, uint64_t id, uint64_t offset, 
     struct owned_pages *file = applies(fs) && may_be_mapped(fs, id) ? find(fs, id) : nullptr;
     if (!file && may_map && applies(fs))
         file = add(fs, id, WAITING);
+
+    if (file && file->is_shared)
+        shared_pages_add(&fs->page_owner->shared, id); /* its last mapping may have ended meanwhile */
 
     /* Once the file is mapped, the pages that other handles read can be modified too. */
     if (!file)
@@ -223,6 +229,7 @@ void page_owner_add_write(struct fs *fs, struct kv_request *write)
     if (!file)
         return;
     file->is_written = true;
+    file->is_shared = false;
     add_action(write, PAGES_WRITE);
 }
 
@@ -300,6 +307,25 @@ static void start_drop(struct owned_pages *file)
     set_state(file, !file->owner->is_stopped && queue_drop(file) ? DROPPING : DRAINING);
 }
 
+static void start_sharing(struct owned_pages *file)
+{
+    file->is_shared = true;
+    file->confirmed_ms = now_ms(file);
+    shared_pages_add(&file->owner->shared, file->id);
+}
+
+/* Readers that have all their pages send no claims. The node would forget them, and give the file to an owner whose
+ * stores they would not see. */
+static bool confirm_sharing(struct fs *fs, uint64_t id)
+{
+    struct owned_pages *file = find(fs, id);
+    if (!file || !file->is_shared || !applies(fs) || !may_be_mapped(fs, id))
+        return false;
+    if (now_ms(file) - file->confirmed_ms >= PAGES_MEMORY_MS / 2 && send_action(fs, id, PAGES_CLAIM, finish_quietly))
+        file->confirmed_ms = now_ms(file);
+    return true;
+}
+
 static const struct kv_request *finish_share(struct fs_call *call, const struct kv_reply *reply)
 {
     struct owned_pages *file = find(call->fs, call->id);
@@ -309,6 +335,7 @@ static const struct kv_request *finish_share(struct fs_call *call, const struct 
     }
     set_state(file, HOLDING);
     file->is_wanted = false;
+    start_sharing(file);
     serve_parked(file, needs_claim(file));
     return nullptr;
 }
@@ -338,7 +365,7 @@ static void start_handover(struct owned_pages *file)
 static void end_handover(struct owned_pages *file, enum pages_action action)
 {
     struct fs *fs = file->owner->fs;
-    file->is_wanted = file->is_written = false;
+    file->is_wanted = file->is_written = file->is_shared = false;
     file->read_bytes = 0;
     file->owner->handovers++;
     set_state(file, WAITING);
@@ -471,6 +498,8 @@ void page_owner_on_recall(struct fs *fs, const struct kv_invalidation *change)
         on_wanted(fs, file, change->id);
     else if (file && change->kind == KV_INVAL_PAGES_GRANTED && file->state == WAITING)
         serve_parked(file, true);
+    else if (file && change->kind == KV_INVAL_PAGES_SHARED)
+        start_sharing(file);
     else if (file && !kv_invalidation_is_for_pages(change))
         file->claimed_ms = 0;
 }
@@ -507,6 +536,7 @@ void page_owner_init(struct fs *fs, uv_loop_t *loop, page_owner_serve *serve_rea
 {
     *fs->page_owner = (struct page_owner){.fs = fs, .serve = serve_read, .timer.data = fs->page_owner};
     uv_timer_init(loop, &fs->page_owner->timer);
+    shared_pages_init(&fs->page_owner->shared, fs, loop, confirm_sharing);
 }
 
 static void on_notifier_stopped(void *user)
@@ -532,5 +562,6 @@ void page_owner_close(struct fs *fs)
     struct page_owner *owner = fs->page_owner;
     while (owner->files)
         remove_file(*(struct owned_pages **)owner->files);
+    shared_pages_close(&owner->shared);
     uv_close((uv_handle_t *)&owner->timer, nullptr);
 }

@@ -19,6 +19,7 @@
 #ifndef KV_FSD_REQUEST_PAGE_OWNER_H
 #define KV_FSD_REQUEST_PAGE_OWNER_H
 
+#include "fsd/request/shared_pages.h"
 #include "fsd/state/fs.h"
 
 /* Serves a READ of pages. With `claims`, it must go to the store, after page_owner_add_claim. */
@@ -34,7 +35,8 @@ struct page_owner {
     LIST_HEAD(, owned_pages) active; /* the files that are wanted, or have parked READs */
     uv_timer_t timer;                /* runs while there are any */
     struct notifier notifier;        /* started at the first handover */
-    uint64_t leases_lost_ms;         /* older claims must be repeated */
+    struct shared_pages shared;
+    uint64_t leases_lost_ms; /* older claims must be repeated */
     bool is_stopped;
     void (*on_stopped)(void *user);
     void *stopped_user;

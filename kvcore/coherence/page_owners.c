@@ -127,8 +127,10 @@ static int claim(struct page_owners *owners, struct owned_file *file, uint64_t s
     if (now_ms - file->claimed_ms >= PAGES_MEMORY_MS)
         file->clean_handovers = 0;
     file->claimed_ms = now_ms;
-    if (is_shared(file))
+    if (is_shared(file)) {
+        notify(owners, file, session, KV_INVAL_PAGES_SHARED);
         return 0;
+    }
 
     /* If a failed owner comes back, it must write its pages back before its programs modify more of them. */
     while (file->owner && file->owner != session && has_failed_owner(owners, file, now_ms)) {

@@ -9,7 +9,7 @@
  * FUSE reports no mmap(2), and no store before its write-back, so a reader of an `r+` mapping looks like a writer. A
  * file is therefore shared, and every claim succeeds, once its owner has shown itself as a reader, or it has changed
  * hands PAGE_OWNERS_CLEAN_HANDOVERS times without a write-back. The next write-back ends that. Its recall makes the
- * other mounts drop their pages, and claim again.
+ * other mounts drop their pages, and claim again. Mounts are told of the sharing, so that they write back early.
  *
  * Ownership is only advice, because a write-back that would undo another host's bytes fails anyway (fsd/cache/twins.h).
  * So nothing is logged, the node may take the pages from an owner at any time, and no claim fails for good. A waiting
@@ -34,7 +34,7 @@ enum {
 /* A session is a number other than 0. The callbacks must not call back into the table. */
 struct page_owners {
     bool (*is_responsive)(struct page_owners *owners, uint64_t session);
-    /* `change` has the kind KV_INVAL_PAGES_WANTED or KV_INVAL_PAGES_GRANTED. It may be lost. */
+    /* `change` has one of the kinds KV_INVAL_PAGES_*. It may be lost. */
     void (*notify)(struct page_owners *owners, uint64_t session, const struct kv_invalidation *change);
     size_t count;
     /* The fields below are private. */

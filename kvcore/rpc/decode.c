@@ -377,8 +377,8 @@ static bool read_invalidation(const msgpack_object *object, struct kv_invalidati
     if (object->via.array.size == 1)
         return true;
     if (parts[1].type == MSGPACK_OBJECT_POSITIVE_INTEGER) {
-        ret_invalidation->kind = parts[1].via.u64 ? KV_INVAL_PAGES_GRANTED : KV_INVAL_PAGES_WANTED;
-        return parts[1].via.u64 <= 1;
+        ret_invalidation->kind = KV_INVAL_PAGES_WANTED + (unsigned)parts[1].via.u64;
+        return parts[1].via.u64 <= KV_INVAL_PAGES_SHARED - KV_INVAL_PAGES_WANTED;
     }
     ret_invalidation->kind = parts[1].type == MSGPACK_OBJECT_BOOLEAN ? KV_INVAL_DATA
                              : parts[1].type == MSGPACK_OBJECT_NIL   ? KV_INVAL_ALL

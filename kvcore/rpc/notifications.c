@@ -17,7 +17,7 @@ int recall_add(struct buf *invalidations, const struct kv_invalidation *invalida
     else if (kv_invalidation_has_name(invalidation))
         writer_name(&writer, invalidation->name);
     else if (kv_invalidation_is_for_pages(invalidation))
-        writer_uint32(&writer, invalidation->kind == KV_INVAL_PAGES_GRANTED);
+        writer_uint32(&writer, invalidation->kind - KV_INVAL_PAGES_WANTED);
     else if (invalidation->kind != KV_INVAL_ATTR)
         writer_nil(&writer);
     if (has_flag)

@@ -18,9 +18,10 @@ enum kv_invalidation_kind {
     KV_INVAL_PERMS, /* [id, name, true]: the dentry is unchanged, but the permissions of its inode have changed */
     KV_INVAL_ALL,   /* [id, nil]: everything cached for the inode, including the dentries below it */
     KV_INVAL_NAMES, /* [id, nil, true]: the attributes and dentries of one directory; older clients read KV_INVAL_ALL */
-    /* These two end no lease (kvcore/coherence/page_owners.h): */
+    /* These three end no lease (kvcore/coherence/page_owners.h): */
     KV_INVAL_PAGES_WANTED,  /* [id, 0]: another session waits for the file's writable pages */
     KV_INVAL_PAGES_GRANTED, /* [id, 1]: a claim of those pages will now succeed */
+    KV_INVAL_PAGES_SHARED,  /* [id, 2]: a claim has succeeded, but other sessions have the pages too */
 };
 
 /* One item that the client must drop from its cache. */
@@ -37,7 +38,7 @@ static inline bool kv_invalidation_has_name(const struct kv_invalidation *invali
 
 static inline bool kv_invalidation_is_for_pages(const struct kv_invalidation *invalidation)
 {
-    return invalidation->kind == KV_INVAL_PAGES_WANTED || invalidation->kind == KV_INVAL_PAGES_GRANTED;
+    return invalidation->kind >= KV_INVAL_PAGES_WANTED;
 }
 
 struct kv_recall {

@@ -180,6 +180,13 @@ check_restarts() {
     check readers "kill -STOP $STOPPED" "kill -CONT $STOPPED"
 }
 
+@test "hosts that have shared a file see its first store without an msync" {
+    needs_page_owners
+    single_node
+    mount_both
+    check store_after_sharing
+}
+
 @test "a stopped owner delays other hosts for a cache lease, not for its session's lease" {
     needs_page_owners
     single_node --lease 600s

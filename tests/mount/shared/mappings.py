@@ -10,6 +10,7 @@ import os
 import signal
 import subprocess
 import sys
+import time  # noqa: F401 (for the programs' statements)
 
 check, A, B, *commands = sys.argv[1:]
 
@@ -281,6 +282,23 @@ def readers_of_a_small_file():
     for turn in range(40):
         programs[turn % 2].run("memory[0]")
     assert statistic(A, "mapped.handovers") + statistic(B, "mapped.handovers") <= 8
+
+
+def store_after_sharing():
+    """The first store of a reader reaches the other host without an msync, long before the kernel's own write-back."""
+    for size, scans in ((PAGE, 20), (16 * MIB, 1)):
+        for writer in range(2):
+            subprocess.run(["kv", "del", "file"], check=False, stdout=subprocess.DEVNULL)
+            create(size)
+            programs = [Program(A), Program(B)]
+            for program in programs * scans:
+                program.run("memory[:]")
+            programs[writer].run("memory[0] = ord('a')")
+            programs[1 - writer].run("signal.alarm(10)\nwhile memory[0] != ord('a'): time.sleep(0.01)\nsignal.alarm(0)")
+            programs[1 - writer].run("memory[0] = ord('.')")
+            for program in programs:
+                program.run("memory.flush(); memory.close(); os.close(fd)")
+            expect(b".")
 
 
 def stopped_owner():

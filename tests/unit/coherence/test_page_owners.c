@@ -14,13 +14,13 @@ enum { ID = 7, A = 1, B, C, SESSIONS };
 static struct page_owners owners;
 static int64_t now_ms;
 static bool is_dead[SESSIONS];
-static char notified[64]; /* "A?" for a demand, and "A!" for a grant */
+static char notified[64]; /* "A?" for a demand, "A!" for a grant, and "A=" for a shared file */
 
 static bool is_responsive(struct page_owners *, uint64_t session) { return !is_dead[session]; }
 
 static void notify(struct page_owners *, uint64_t session, const struct kv_invalidation *change)
 {
-    const char text[] = {(char)('A' + session - A), change->kind == KV_INVAL_PAGES_WANTED ? '?' : '!', 0};
+    const char text[] = {(char)('A' + session - A), "?!="[change->kind - KV_INVAL_PAGES_WANTED], 0};
     strcat(notified, text);
 }
 
@@ -91,8 +91,9 @@ static void readers_share_the_file_until_a_write_back(void **)
     step(B, PAGES_CLAIM);
     step(C, PAGES_CLAIM);
     expect_step(A, PAGES_SHARE, 0, "B!C!");
-    for (uint64_t session = A; session <= C; session++)
-        expect_step(session, PAGES_CLAIM, 0, "");
+    expect_step(A, PAGES_CLAIM, 0, "A=");
+    expect_step(B, PAGES_CLAIM, 0, "B=");
+    expect_step(C, PAGES_CLAIM, 0, "C=");
 
     step(B, PAGES_WRITE);
     expect_step(A, PAGES_CLAIM, -EBUSY, "B?");
