@@ -104,6 +104,13 @@ static bool reply_with_kept_data(struct kernel_request *req, uint64_t id, uint64
     return true;
 }
 
+/* Such a program changes single bytes, so it needs the current ones rather than a whole value. */
+static bool is_for_writable_mapping(const struct fs *fs, const struct kernel_request *req)
+{
+    const struct open_file *file = open_files_find(&fs->open_files, req->fh);
+    return file && file->is_direct && file->inode->may_be_dirty;
+}
+
 /* Returns the data that fits the kernel's size. Returns NULL if the program would get null bytes, or a part of a small
  * value that the file has never had. A value that continues an older one was probably appended to. With an
  * embedded store, no getattr would keep later reads from an older value. */
@@ -115,7 +122,7 @@ static const struct buf *choose_data(const struct fs *fs, const struct delayed_r
     if (wait->result != ATTR_WAIT_SIZE_KEPT)
         return &read->data;
     const struct buf *prefix = wait->kernel_bytes <= wait->attr.size ? &read->data : NULL;
-    if (wait->read_start || wait->attr.size >= KEPT_VALUE_BYTES)
+    if (wait->read_start || wait->attr.size >= KEPT_VALUE_BYTES || is_for_writable_mapping(fs, read->req))
         return prefix;
     const struct buf *older = kept_reads_find_value(&fs->kept_reads, wait->attr.id, wait->kernel_bytes);
     if (!older || (older->len == wait->kernel_bytes && older->len < KEPT_VALUE_BYTES && fs->backend->shared))

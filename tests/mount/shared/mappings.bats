@@ -146,6 +146,13 @@ check_restarts() {
     check pages_of_a_reader "$FAILOVER" "$FAILOVER; $SET_BYTE"
 }
 
+@test "a writable mapping of a small file survives another host's appends" {
+    needs_page_owners
+    single_node
+    mount_both
+    check beside_an_appender
+}
+
 @test "hosts see one memory in a mapping" {
     needs_page_owners
     single_node

@@ -129,6 +129,22 @@ def beside_a_writer():
     expect(b"aba.")
 
 
+def beside_an_appender():
+    """The kernel's size of a small file is always behind, and the page is read again after each append."""
+    create(100)
+    program, appender = Program(A), os.open(B, os.O_WRONLY | os.O_APPEND)
+    program.pipe.send("""
+for turn in range(1000):
+    assert memory[0] == (ord('.') + turn) % 256
+    memory[0] = (memory[0] + 1) % 256
+    time.sleep(0.0005)
+memory.flush()""")
+    while not program.pipe.poll(0.001):
+        os.write(appender, b"x")
+    assert program.result() == 0
+    expect(bytes([(ord(".") + 1000) % 256]) + b"." * 99 + b"x")
+
+
 def truncated_by_another_host():
     create(2 * PAGE)
     program = Program(A)
