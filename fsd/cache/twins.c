@@ -27,7 +27,8 @@ struct twin_group {
 struct twin_file {
     uint64_t id; /* must be first */
     void *groups;
-    bool has_foreign_writes;
+    uint64_t streamed_bytes; /* in records of at least a group */
+    bool defers_copies, has_foreign_writes;
 };
 
 static const char ZEROS[BLOCK_BYTES];
@@ -175,16 +176,52 @@ static const char *twin_of(const struct twins *twins, const struct twin_group *g
 }
 
 /* Takes NULL for a block whose contents are unknown. */
-static void set_block(struct twins *twins, struct twin_group *group, uint64_t offset, const char *block)
+static void set_hash(struct twin_group *group, uint64_t offset, const char *block)
 {
-    unsigned index = index_of(offset);
-    group->hashes[index] = block ? range_hash_of_block(block) : 0;
-    group->copied_blocks &= ~(1u << index);
-    if (!block || group->hashes[index] == twins->zero_hash || !reserve_copies(twins, group))
+    group->hashes[index_of(offset)] = block ? range_hash_of_block(block) : 0;
+    group->copied_blocks &= ~(1u << index_of(offset));
+}
+
+/* The block must have the recorded hash. */
+static void set_copy(struct twins *twins, struct twin_group *group, uint64_t offset, const char *block)
+{
+    if (hash_of(group, offset) == twins->zero_hash || !reserve_copies(twins, group))
+        return;
+    memcpy(group->copies + index_of(offset) * BLOCK_BYTES, block, BLOCK_BYTES);
+    group->copied_blocks |= 1u << index_of(offset);
+}
+
+/* --- deferred copies --- */
+
+void twins_defer_copies(struct twins *twins, uint64_t id)
+{
+    struct twin_file *file = find(&twins->files, id);
+    if (file && !file->groups)
+        file->defers_copies = true;
+}
+
+void twins_recover_range(struct twins *twins, uint64_t id, uint64_t start, uint64_t end, struct twins_source source)
+{
+    const struct twin_file *file = find(&twins->files, id);
+    if (!file || !file->defers_copies || file->streamed_bytes <= TWINS_EAGER_BYTES)
         return;
 
-    memcpy(group->copies + index * BLOCK_BYTES, block, BLOCK_BYTES);
-    group->copied_blocks |= 1u << index;
+    char block[BLOCK_BYTES];
+    for (uint64_t offset = start - start % BLOCK_BYTES; offset < end; offset += BLOCK_BYTES) {
+        struct twin_group *group = find_group(file, offset);
+        if (!hash_of(group, offset) || twin_of(twins, group, offset))
+            continue;
+        if (source.read(source.user, id, offset, block) && range_hash_of_block(block) == hash_of(group, offset))
+            set_copy(twins, group, offset, block);
+    }
+}
+
+void twins_recover_file(struct twins *twins, uint64_t id, uint64_t file_bytes, struct twins_source source)
+{
+    struct twin_file *file = find(&twins->files, id);
+    twins_recover_range(twins, id, 0, file_bytes, source);
+    if (file)
+        file->defers_copies = false;
 }
 
 /* --- recording --- */
@@ -226,37 +263,50 @@ static const char *read_pieces(struct piece_reader *reader, size_t length, char 
 }
 
 /* `data` is within one block. */
-static void record_part(struct twins *twins, struct twin_group *group, uint64_t offset, struct bytes data)
+static void record_part(struct twins *twins, struct twin_group *group, uint64_t offset, struct bytes data,
+                        bool defers_copy)
 {
     if (data.len == BLOCK_BYTES) {
-        set_block(twins, group, offset, data.data);
+        set_hash(group, offset, data.data);
+        if (!defers_copy || group->copies)
+            set_copy(twins, group, offset, data.data);
         return;
     }
 
     /* Without the twin, the hash of the new block cannot be computed. */
     char block[BLOCK_BYTES];
     const char *twin = twin_of(twins, group, offset);
-    if (twin) {
-        memcpy(block, twin, sizeof block);
-        memcpy(block + offset % BLOCK_BYTES, data.data, data.len);
+    if (!twin) {
+        set_hash(group, offset, nullptr);
+        return;
     }
-    set_block(twins, group, offset, twin ? block : nullptr);
+    memcpy(block, twin, sizeof block);
+    memcpy(block + offset % BLOCK_BYTES, data.data, data.len);
+    set_hash(group, offset, block);
+    set_copy(twins, group, offset, block);
 }
 
 void twins_record(struct twins *twins, uint64_t id, uint64_t offset, size_t size, const struct bytes *pieces,
                   size_t count)
 {
     struct twin_file *file = find(&twins->files, id);
+    if (!file)
+        return;
+
+    bool is_streamed = size >= GROUP_BYTES;
+    file->streamed_bytes += is_streamed ? size : 0;
+    bool defers_copies = file->defers_copies && is_streamed && file->streamed_bytes > TWINS_EAGER_BYTES;
+
     struct piece_reader reader = {pieces, count, 0};
     char scratch[BLOCK_BYTES];
-    for (uint64_t end = offset + size; file && offset < end;) {
+    for (uint64_t end = offset + size; offset < end;) {
         struct twin_group *group = find_or_add_group(twins, file, offset);
         uint64_t group_end = MIN(end, roundup(offset + 1, GROUP_BYTES));
         for (size_t length; offset < group_end; offset += length) {
             length = MIN(group_end - offset, BLOCK_BYTES - offset % BLOCK_BYTES);
             const struct bytes data = bytes_make(read_pieces(&reader, length, scratch), length);
             if (group)
-                record_part(twins, group, offset, data);
+                record_part(twins, group, offset, data, defers_copies);
         }
         if (group)
             save_group(twins, id, group);

@@ -7,7 +7,8 @@
  *
  *   the mount has    when                                         the write-back
  *   the twin         usually; null bytes need no copy             is merged, unless the same byte has changed
- *   only its hash    beyond TWINS_BYTES_MAX, or after a crash     fails
+ *   only its hash    beyond TWINS_BYTES_MAX, after a crash, or    fails
+ *                    if a deferred copy has not been recovered
  *   nothing          the page was cached before the file was      fails if another client has changed any part
  *                    added, partly overwritten without a copy,    of the file
  *                    or is beyond TWINS_GROUPS_MAX
@@ -26,6 +27,7 @@
 
 enum {
     TWINS_BYTES_MAX = 64 << 20,
+    TWINS_EAGER_BYTES = 2 << 20,
     TWINS_GROUPS_MAX = 1 << 20, /* a group has the hashes of 64 KiB, and takes about 200 bytes */
     TWINS_SECTOR_BYTES = 512
 };
@@ -51,6 +53,22 @@ void twins_close(struct twins *twins);
 void twins_add_file(struct twins *twins, uint64_t id);
 void twins_remove_file(struct twins *twins, uint64_t id);
 bool twins_has_file(const struct twins *twins, uint64_t id);
+
+/* Copies would add half to the cost of streaming through a large file, and only another writer makes them useful. So
+ * after this call on a new file, large records beyond TWINS_EAGER_BYTES get only hashes. Call it if the mount's cache
+ * has the same data. */
+void twins_defer_copies(struct twins *twins, uint64_t id);
+
+/* Reads a block, with null bytes after the end of the file. Any version will do, because its hash is checked. */
+struct twins_source {
+    bool (*read)(void *user, uint64_t id, uint64_t offset, char *ret_block);
+    void *user;
+};
+
+/* Makes the deferred copies of a range, before a write replaces it in the source. */
+void twins_recover_range(struct twins *twins, uint64_t id, uint64_t start, uint64_t end, struct twins_source source);
+/* Likewise for the whole file, whose later copies are not deferred. */
+void twins_recover_file(struct twins *twins, uint64_t id, uint64_t file_bytes, struct twins_source source);
 
 /* Records that the kernel has the pieces at `offset`, followed by null bytes up to `size`, and that the store has or
  * will get the same. Does nothing unless the file has been added. */

@@ -51,6 +51,10 @@ bool mapped_write_begin_read(struct kernel_request *req, uint64_t id, const stru
         twins_remove_file(&fs->twins, id);
     else if (may_map_writable(file) || (inode && inode->may_be_dirty))
         twins_add_file(&fs->twins, id);
+
+    /* Such a READ also fills the mount's cache (cached_twins.h). */
+    if (fs->lease.is_held && open_files_is_direct(&fs->open_files, req->fh))
+        twins_defer_copies(&fs->twins, id);
     return true;
 }
 

@@ -8,6 +8,7 @@
 #include "fsd/ops/mapped_write.h"
 #include "fsd/ops/paged_write.h"
 #include "fsd/ops/wal_pages.h"
+#include "fsd/request/cached_twins.h"
 #include "fsd/request/call.h"
 #include "fsd/state/control_inodes.h"
 #include "fsd/writeback/writeback.h"
@@ -242,8 +243,10 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
 
     if (is_paged && !begin_paged_write(req, id, bytes, offset, file))
         return;
-    if (is_direct)
+    if (is_direct) {
         attr_barrier_note(fs->barrier, id, INODE_DIRECT_WRITE);
+        cached_twins_on_direct_write(fs, id, (uint64_t)offset, size);
+    }
 
     /* A direct write needs a call even if it is buffered, because its reply may wait for the notifier. */
     struct fs_call *call = fs_call(req, choose_write_finish(file), id);

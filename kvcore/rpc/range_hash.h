@@ -13,6 +13,11 @@
 #include <stdint.h>
 #include <xxhash.h>
 
+/* This header makes XXH3 use AVX2 where the processor has it. The hashes are the same. */
+#if defined(__x86_64__) && __has_include(<xxh_x86dispatch.h>)
+#include <xxh_x86dispatch.h>
+#endif
+
 enum { HASH_BLOCK_BYTES = 4096 };
 
 static inline uint64_t range_hash_of_block(const void *block) { return XXH3_64bits(block, HASH_BLOCK_BYTES); }

@@ -60,6 +60,7 @@ FAILOVER='until kv failover >/dev/null; do sleep 0.1; done'
 
 check_write_backs() {
     check merge
+    check after_a_scan
     check beside_a_writer "printf b | dd of=$B/file bs=1 seek=1 conv=notrunc,fsync status=none"
     check beside_a_writer "$SET_BYTE"
     check truncated_by_another_host

@@ -160,13 +160,25 @@ def beyond_the_bound():
     program = Program(A)
     scan = f"sum(memory[i] for i in range({MIB}, len(memory), {PAGE}))"
     program.run(f"memory[0] = ord('a'); {scan}; memory.flush()")
-    assert statistic(A, "mapped.twin_bytes") == TWINS_BYTES
+    assert statistic(A, "mapped.twin_bytes") <= 4 * MIB
 
     program = Program(A)
     program.run(f"memory[0] = memory[2] = ord('c'); {scan}")
     overwrite(1, b"b")
     assert program.attempt("memory.flush()") in LOUD
+    assert statistic(A, "mapped.twin_bytes") <= TWINS_BYTES
     expect(b"ab.")
+
+
+def after_a_scan():
+    """The mount has deferred the copies of the last pages."""
+    size = 16 * MIB + 9
+    create(size)
+    program = Program(A)
+    program.run(f"memory[:]; memory[-{PAGE + 3}] = memory[-3] = memory[-1] = ord('a')")
+    overwrite(size - 2, b"b")
+    program.run("memory.flush()")
+    expect(b"." * (size - PAGE - 3) + b"a" + b"." * (PAGE - 1) + b"aba")
 
 
 def pages_of_a_reader():

@@ -192,6 +192,29 @@ static void blocks_beyond_the_limit_of_hashes_are_unknown(void **)
     assert_false(merge());
 }
 
+static bool read_stored(void *, uint64_t, uint64_t offset, char *ret_block)
+{
+    return offset < BYTES && memcpy(ret_block, stored + offset, BLOCK);
+}
+
+static void a_deferred_copy_is_recovered_only_from_the_same_bytes(void **)
+{
+    twins_remove_file(&twins, ID);
+    twins_add_file(&twins, ID);
+    twins_defer_copies(&twins, ID);
+    twins_record(&twins, ID, 0, TWINS_EAGER_BYTES + GROUP, &pages.data, 1);
+    assert_int_equal(twins.copy_bytes, 0);
+
+    stored[2 * BLOCK] = 'B';
+    twins_recover_file(&twins, ID, BYTES, (struct twins_source){.read = read_stored});
+    page[10] = 'A';
+    stored[11] = 'B';
+    assert_false(merge());
+    pages.data.len = 2 * BLOCK;
+    assert_true(merge());
+    assert_memory_equal(merged + 10, "AB", 2);
+}
+
 static void a_repeat_accepts_its_first_attempt_but_not_a_later_write(void **)
 {
     exceed_the_bound();
@@ -261,6 +284,7 @@ int main(void)
         TEST(a_foreign_write_counts_even_after_a_drop_of_the_pages),
         TEST(a_last_block_without_a_copy_stays_known_after_its_write_back),
         TEST(blocks_beyond_the_limit_of_hashes_are_unknown),
+        TEST(a_deferred_copy_is_recovered_only_from_the_same_bytes),
         TEST(a_repeat_accepts_its_first_attempt_but_not_a_later_write),
         TEST(a_store_of_the_value_from_before_a_hole_is_a_change),
         TEST(twins_follow_random_records),
