@@ -193,7 +193,7 @@ void lock_queue_serve(struct locks *locks, struct lock_family *family)
 {
     for (struct lock_wait *wait; (wait = family->woken); locks->steps++) {
         struct lock_file *file = wait->file;
-        struct lock *lock;
+        struct lock *lock = nullptr;
         detach(wait);
         if (lock_queue_block(locks, wait))
             continue;

@@ -61,6 +61,7 @@ static inline enum kv_option_bit kv_option_first_bit(enum kv_option options)
 
 static inline unsigned kv_option_count(enum kv_option options)
 {
+    /* cppcheck-suppress shiftTooManyBits ; it takes every enum for an int */
     return options ? popcount((uint64_t)options) + popcount((uint64_t)(options >> 64)) : 0;
 }
 

@@ -117,6 +117,7 @@ static inline void random_argument(struct random_message *random, char letter, s
 static inline enum kv_option random_option_set(struct random_message *random)
 {
     enum kv_option high = rng_next(&random->rng);
+    /* cppcheck-suppress shiftTooManyBits ; it takes every enum for an int */
     return high << 64 | rng_next(&random->rng);
 }
 

@@ -70,7 +70,7 @@ static struct log_stages make_log(enum node node, unsigned reached)
 static void check_all(bool (*is_right)(const struct combination *))
 {
     for (enum durability level = DURABILITY_MEMORY; level <= DURABILITY_THROTTLED_SYNCED; level++)
-        for (int is_read = 0; is_read <= (level <= DURABILITY_SYNCED); is_read++)
+        for (int is_read = 0; is_read < (level <= DURABILITY_SYNCED ? 2 : 1); is_read++)
             for (enum node node = SINGLE; node < NODES; node++)
                 for (unsigned reached = 0; reached < STAGE_SETS; reached++) {
                     const struct durability_wait wait = {.index = INDEX, .level = level, .is_read = is_read};
