@@ -68,6 +68,7 @@ check_write_backs() {
     check zeroed_by_the_kernel
     check not_zeroed_after_a_failure
     check own_descriptor
+    check reverted_store
 }
 
 @test "a write-back stores only the bytes that its host has changed" {

@@ -228,6 +228,13 @@ def own_descriptor():
     expect(b"..y.")
 
 
+def reverted_store():
+    """After a write-back, a store of the byte that the kernel has read is a change."""
+    create(PAGE)
+    Program(A).run("memory[0] = memory[1] = ord('a'); memory.flush(); memory[0] = ord('.'); memory.flush()")
+    expect(b".a.")
+
+
 def modified_during():
     """The command restarts a daemon or a node."""
     create(4 * PAGE)
