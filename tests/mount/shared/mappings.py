@@ -172,10 +172,11 @@ def beyond_the_bound():
 
 def after_a_scan():
     """The mount has deferred the copies of the last pages."""
-    size = 16 * MIB + 9
+    size = 16 * MIB - 9
     create(size)
     program = Program(A)
-    program.run(f"memory[:]; memory[-{PAGE + 3}] = memory[-3] = memory[-1] = ord('a')")
+    program.run("sum(memory[i] for i in range(0, len(memory), PAGE))")
+    program.run(f"memory[-{PAGE + 3}] = memory[-3] = memory[-1] = ord('a')")
     overwrite(size - 2, b"b")
     program.run("memory.flush()")
     expect(b"." * (size - PAGE - 3) + b"a" + b"." * (PAGE - 1) + b"aba")
