@@ -1,5 +1,5 @@
-/* Takes the copies that twins_defer_copies has left out from the mount's cache (fsd/cache/twins.h). Call these functions
- * before the cache sees the event, which changes or drops its blocks. */
+/* Takes the copies that twins_defer_copies has left out from the mount's cache (fsd/cache/twins.h). Call these
+ * functions before the cache sees the event, which changes or drops its blocks. */
 #ifndef KV_FSD_REQUEST_CACHED_TWINS_H
 #define KV_FSD_REQUEST_CACHED_TWINS_H
 
