@@ -494,6 +494,7 @@ void page_owner_on_recall(struct fs *fs, const struct kv_invalidation *change)
     if (!fs->client || fs->page_owner->is_stopped)
         return;
 
+    /* Any other recall may be for a write-back that has ended the sharing, so the next READ claims again. */
     if (change->kind == KV_INVAL_PAGES_WANTED)
         on_wanted(fs, file, change->id);
     else if (file && change->kind == KV_INVAL_PAGES_GRANTED && file->state == WAITING)

@@ -177,12 +177,14 @@ static int handle_action(struct page_owners *owners, struct owned_file *file, ui
         return 0;
 
     case PAGES_SHARE:
+        /* After a write-back the owner is no reader, and must hand over. */
         if (!is_owner || file->is_written)
             return is_shared(file) ? 0 : -EBUSY;
         file->clean_handovers = PAGE_OWNERS_CLEAN_HANDOVERS;
         break;
 
     case PAGES_HAND_OVER:
+        /* Unlike a release, this shows that the owner still had the file mapped. */
         file->clean_handovers += is_owner && !file->is_written;
         break;
 

@@ -12,9 +12,9 @@
  * other mounts drop their pages, and claim again. Mounts are told of the sharing, so that they write back early.
  *
  * Ownership is only advice, because a write-back that would undo another host's bytes fails anyway (fsd/cache/twins.h).
- * So nothing is logged, the node may take the pages from an owner at any time, and no claim fails for good. A waiting
- * mount repeats its claim, which also drives the timeouts. A mount does not report that it has closed a file: like a
- * lease, its entry stays until another session wants it, or the table is full.
+ * So nothing is logged, the node may take the pages from an owner at any time, and no claim fails permanently. A
+ * waiting mount repeats its claim, which also drives the timeouts. A mount does not report that it has closed a file:
+ * like a lease, its entry stays until another session wants it, or the table is full.
  */
 #ifndef KV_COHERENCE_PAGE_OWNERS_H
 #define KV_COHERENCE_PAGE_OWNERS_H

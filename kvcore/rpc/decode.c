@@ -376,10 +376,14 @@ static bool read_invalidation(const msgpack_object *object, struct kv_invalidati
         return false;
     if (object->via.array.size == 1)
         return true;
+
+    /* The kinds for pages are numbered in the order of the enum. */
     if (parts[1].type == MSGPACK_OBJECT_POSITIVE_INTEGER) {
         ret_invalidation->kind = KV_INVAL_PAGES_WANTED + (unsigned)parts[1].via.u64;
         return parts[1].via.u64 <= KV_INVAL_PAGES_SHARED - KV_INVAL_PAGES_WANTED;
     }
+
+    /* The other kinds have no number, so the type of the second element and the length tell them apart. */
     ret_invalidation->kind = parts[1].type == MSGPACK_OBJECT_BOOLEAN ? KV_INVAL_DATA
                              : parts[1].type == MSGPACK_OBJECT_NIL   ? KV_INVAL_ALL
                              : object->via.array.size == 3           ? KV_INVAL_PERMS

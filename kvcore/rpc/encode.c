@@ -149,6 +149,8 @@ static int encode(struct buf *out, enum message_type type, uint32_t id, const st
     if (type == MESSAGE_REQUEST)
         writer_uint32(&writer, id);
     writer_text(&writer, bytes_of(info->name));
+
+    /* The options are one more argument, so a request without any saves their map. */
     writer_array(&writer, argument_count(info->args, request->inode_count) + (request->options != 0));
     for (const char *letter = info->args; *letter; letter++) {
         if (*letter == 'N' || *letter == 'P')
@@ -156,6 +158,7 @@ static int encode(struct buf *out, enum message_type type, uint32_t id, const st
         else if (*letter != '?')
             write_argument(&writer, request, *letter);
     }
+
     if (request->options) {
         writer_map(&writer, kv_option_count(request->options));
         for (enum kv_option bits = request->options; bits; bits &= bits - 1)
